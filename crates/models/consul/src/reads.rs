@@ -23,7 +23,7 @@ impl Draft<'_> {
     fn execute_all(&mut self, ops: &[Op]) -> Step<Vec<Item>> {
         let mut items = Vec::new();
         let mut failures = Vec::new();
-        for (position, op) in ops.iter().enumerate() {
+        self.table.map().clone().read_each(ops.iter().enumerate(), |(position, op)| {
             match self.execute(op) {
                 Ok(results) => items.extend(results),
                 Err(Stop::Refused(why)) if !matches!(why, Refusal::TooMuch(_) | Refusal::Denied(_)) => {
@@ -31,7 +31,8 @@ impl Draft<'_> {
                 }
                 Err(stop) => return Err(stop),
             }
-        }
+            Ok(())
+        })?;
         if failures.is_empty() { Ok(items) } else { Err(Refusal::Failed(failures).into()) }
     }
 

@@ -31,9 +31,9 @@ pub use state::{
 pub use state::{
     Branches, CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Command, Contact,
     DESCRIPTION_BYTES_MAX, Done, EXTERNAL_PARTICIPANTS_MAX, Entry, Executed, ExternalParticipant, History,
-    IdempotencyKey, Journal, KEYSPACES_MAX, Keyspace, KeyspaceId, Keyspaces, LIST_BYTES_MAX, Label, Model,
-    MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry, Resolution,
-    Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
+    IdempotencyKey, Journal, KEYSPACES_MAX, Keyspace, KeyspaceId, Keyspaces, KeyspacesView, LIST_BYTES_MAX,
+    Label, Model, MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry,
+    Resolution, Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
 pub use state::{ChangedKeys, DEFAULT_NAME, Order, StoredReceipt, Watched};
 pub use state::{

@@ -20,6 +20,9 @@ pub struct Reads {
 }
 
 impl Reads {
+    /// Limit of a read that may run on the member's thread without a turn of its own.
+    pub const SHORT: Reads = Reads { entries: 1_000, bytes: 1 << 20 };
+
     /// Returns their cost.
     pub fn cost(self) -> u64 {
         self.entries + (self.bytes >> 10)

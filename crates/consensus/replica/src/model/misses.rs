@@ -9,8 +9,8 @@ use std::ops::ControlFlow;
 const MISSES_MAX: usize = 1_024;
 /// Number of entries that a scan reads ahead at least.
 const AHEAD_ENTRIES_MIN: u64 = 64;
-/// Size of the pairs after which a fetch reads no further ahead, in bytes.
-const AHEAD_BYTES_MAX: usize = 8 << 20;
+/// Size of the pairs after which a fetch ends, in bytes. Those that a scan had passed do not count.
+const NEW_BYTES_MAX: usize = 8 << 20;
 
 /// The reads that have failed in [`SharedMap::without_waiting`](super::SharedMap::without_waiting).
 #[derive(Debug, Default)]
@@ -31,24 +31,28 @@ impl Misses {
     /// Makes the reads, and waits for the disk. A scan goes twice as far as before, because only its caller
     /// knows where it ends. So the number of attempts is logarithmic in its length.
     pub fn fetch(self, view: &View) {
+        let mut new_bytes = 0;
         // Ignore errors: the next attempt meets them.
         for miss in self.0 {
             match miss {
-                Miss::Get(key) => _ = view.get(&key),
+                _ if new_bytes > NEW_BYTES_MAX => break,
+                Miss::Get(key) => new_bytes += view.get(&key).ok().flatten().map_or(0, |value| value.len()),
                 Miss::Scan { from, to, passed } => {
                     let mut entries = 0;
-                    let mut ahead_bytes = 0;
                     _ = view.scan_with_removed(&from, to.as_deref(), &mut |key, value| {
                         entries += 1;
-                        ahead_bytes +=
+                        new_bytes +=
                             if entries > passed { key.len() + value.map_or(0, Bytes::len) } else { 0 };
-                        let is_far =
-                            entries > 2 * passed + AHEAD_ENTRIES_MIN || ahead_bytes > AHEAD_BYTES_MAX;
+                        let is_far = entries > 2 * passed + AHEAD_ENTRIES_MIN || new_bytes > NEW_BYTES_MAX;
                         if is_far { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                     });
                 }
             }
         }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -89,6 +89,35 @@ impl SharedMap {
         if misses.is_empty() { Ok(result) } else { Err(misses) }
     }
 
+    /// Runs a read that is safe to repeat. Returns `None` if it is not [short](Reads::SHORT), or needs the
+    /// disk.
+    pub fn if_short<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        self.without_waiting(|| self.measure(Reads::SHORT, read)).ok()?.map(|(result, _)| result)
+    }
+
+    /// Calls `read` for each item, and returns the first error. It goes on after a
+    /// [miss](SharedMap::has_missed), so that one fetch gets the data of many items.
+    ///
+    /// # Errors
+    /// The first error of `read`.
+    pub fn read_each<I, E>(
+        &self,
+        items: impl IntoIterator<Item = I>,
+        mut read: impl FnMut(I) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let misses = || self.shared.misses.borrow().as_ref().map_or(0, Misses::len);
+        let mut first = Ok(());
+        for item in items {
+            let before = misses();
+            let Err(error) = read(item) else { continue };
+            first = first.and(Err(error));
+            if misses() == before {
+                break;
+            }
+        }
+        first
+    }
+
     /// True if a read has failed within the running [`SharedMap::without_waiting`], although the state is
     /// intact.
     pub fn has_missed(&self) -> bool {

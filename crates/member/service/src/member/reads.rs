@@ -10,7 +10,8 @@ use super::{Completion, Context, Effect, EffectTicket};
 use std::convert::Infallible;
 use std::fmt;
 use std::task::{Poll, ready};
-use synod_replica::model::Misses;
+use synod_keyspaces::Keyspaces;
+use synod_replica::model::{Misses, ModelError};
 
 /// Number of fetches after which a read waits for the disk after all, so that it ends even if its data does
 /// not fit into the caches.
@@ -97,6 +98,26 @@ impl<T: Send + 'static> Reader<(), T> {
 impl<S: Default + Send + 'static, T: Send + 'static> Default for Reader<S, T> {
     fn default() -> Self {
         Reader::new(S::default())
+    }
+}
+
+impl<T: Send + 'static> Reader<(), Result<T, ModelError>> {
+    /// Makes a bounded read of the keyspaces in one step, or at once if it is short.
+    pub(super) fn read_keyspaces(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl Fn(&Keyspaces) -> Result<T, ModelError> + Send + 'static,
+    ) -> Poll<Result<T, ModelError>> {
+        if !self.is_running()
+            && let Some(result) = cx.if_short(|cx| read(cx.state().keyspaces()))
+        {
+            return Poll::Ready(result);
+        }
+        let step = self.read(cx, |cx| {
+            let view = cx.state().keyspaces().view();
+            move |(): &mut ()| read(&view.open()?)
+        });
+        step.map(|(_, result)| result)
     }
 }
 

@@ -19,8 +19,6 @@ use std::time::Duration;
 use synod_etcd::CommandLimits;
 use synod_replica::model::Reads;
 
-/// Limit of the first attempt.
-const SHORT: Reads = Reads { entries: 1_000, bytes: 1 << 20 };
 /// Number of entries that a long step may visit for each key of `txn-keys-max`: the key, its value, and a
 /// deleted key.
 const ENTRIES_PER_KEY: u64 = 3;
@@ -81,8 +79,7 @@ impl Context<'_> {
 
     /// Runs a read if it is as short as the first attempt of a trial, and finds its data in the caches.
     pub(super) fn if_short<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        let map = self.state().map().clone();
-        self.if_cached(|cx| map.measure(SHORT, || read(cx)))?.map(|(result, _)| result)
+        self.state().map().clone().if_short(|| read(self))
     }
 
     /// Runs a trial, which [must only read](synod_replica::model::SharedMap::measure).
@@ -95,7 +92,7 @@ impl Context<'_> {
                 ready!(self.fetched());
                 ready!(self.long_step());
             }
-            let max = if step == 0 { SHORT } else { long };
+            let max = if step == 0 { Reads::SHORT } else { long };
             let ended = ready!(self.without_waiting(|cx| map.measure(max, || trial(cx))));
             if ended.is_none() && step < LONG_STEPS_MAX {
                 self.task.failed_trials += 1;

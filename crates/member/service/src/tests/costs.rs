@@ -96,6 +96,21 @@ fn no_read_makes_the_member_wait_for_the_disk() {
     }
 }
 
+#[test]
+fn neither_does_a_read_of_hundreds_of_scattered_keys() {
+    for (name, prepare, read) in SCATTERED {
+        let client = start(StateOptions { cache_bytes: 0, ..StateOptions::default() });
+        prepare(&client);
+        store_all(&client);
+        let files = Arc::clone(&client.host().files);
+        files.drop_caches();
+        let before = (files.disk_reads(), client.host().waits);
+        read(&client);
+        assert_eq!(client.host().waits, before.1, "{name}");
+        assert!(files.disk_reads() > before.0, "{name}: everything was cached");
+    }
+}
+
 fn start(options: StateOptions) -> Client {
     let files = Arc::new(SimFiles::default());
     let scheduler = Arc::new(SimScheduler::new(Rng::new(1), Duration::ZERO));
@@ -127,6 +142,91 @@ fn cost_of(client: &Client, path: fn(&Client)) -> Cost {
 fn repeat(count: usize, step: impl FnMut(usize)) -> Box<dyn Any> {
     (0..count).for_each(step);
     Box::new(())
+}
+
+/// Number of keys in a scattered read. It needs more fetches than a read gets, unless they are combined.
+const MANY: usize = 120;
+
+/// Each read has a name and a preparation.
+const SCATTERED: [(&str, fn(&Client), fn(&Client)); 7] = [
+    (
+        "etcd's transaction",
+        |client| scattered().for_each(|key| client.put(&key, &long("v")).expect("it succeeds")),
+        |client| {
+            let gets = scattered().map(|key| RequestRange(range(&key, "")));
+            client.send("KV/Txn", &txn(gets)).expect("it succeeds");
+        },
+    ),
+    (
+        "list of leases",
+        |client| {
+            for key in scattered() {
+                let lease = client.grant(600);
+                execute(client, [RequestPut(pb::PutRequest { lease, ..put(&long(&key), "") })]);
+            }
+        },
+        |client| _ = http(client, "GET /v1/store/leases", ""),
+    ),
+    (
+        "ZooKeeper's multiRead",
+        |client| {
+            _ = in_session(
+                client,
+                scattered()
+                    .map(|key| Create::new(&format!("/{key}"), long("v").into(), Create::PERSISTENT))
+                    .map(Request::Create),
+            )
+        },
+        |client| {
+            let gets = scattered().map(|key| Request::GetData { path: format!("/{key}"), watch: false });
+            in_session(client, [Request::MultiRead(gets.collect())]);
+        },
+    ),
+    (
+        "Consul's transaction",
+        |client| scattered().for_each(|key| consul(client, &format!("PUT /v1/kv/{key}"), json!(long("v")))),
+        |client| {
+            let gets = scattered().map(|key| json!({"KV": {"Verb": "get", "Key": key}}));
+            consul(client, "PUT /v1/txn", gets.collect());
+        },
+    ),
+    ("snapshot of a keyspace", fill_keyspace, |client| {
+        read_snapshot(client, |key| json!({"get": {"key": key}}))
+    }),
+    ("conditions of a keyspace", fill_keyspace, |client| {
+        read_snapshot(client, |key| json!({"expect": {"key": key, "value": long("v")}}))
+    }),
+    (
+        "list of sagas",
+        |client| {
+            client.create("s", "linearizable");
+            for key in scattered() {
+                let ops = json!({"ops": [{"put": {"key": key, "value": long("v")}}]});
+                let step = json!({"name": "put", "service": "s", "action": ops, "compensation": ops});
+                http(client, "POST /v1/sagas", &json!({"name": key, "steps": [step]}).to_string());
+            }
+        },
+        |client| _ = http(client, "GET /v1/sagas", ""),
+    ),
+];
+
+fn scattered() -> impl Iterator<Item = String> {
+    (0..MANY).map(|number| format!("k{number}"))
+}
+
+/// Returns a text that fills a block of the engine.
+fn long(beginning: &str) -> String {
+    format!("{beginning:-<8000}")
+}
+
+fn fill_keyspace(client: &Client) {
+    client.create("s", "linearizable");
+    scattered().for_each(|key| _ = client.write("s", &key, &long("v")));
+}
+
+fn read_snapshot(client: &Client, op: fn(String) -> Value) {
+    let body = json!({"branches": [{"participant": "s", "work": Value::from_iter(scattered().map(op))}]});
+    assert_eq!(http(client, "POST /v1/transactions", &body.to_string())["decision"], "commit");
 }
 
 const KEYS: [&str; 5] = ["a", "l/1", "l/2", "l/3", "q/last"];

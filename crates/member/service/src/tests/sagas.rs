@@ -1,9 +1,12 @@
 //! Sagas on keyspaces: invalid plans, pauses, waits, lists, and the outputs of steps.
 
 use super::client::Client;
+use super::client::users::{keys, scoped};
 use super::host::Host;
 use super::keyspaces::{add, two_banks};
 use serde_json::{Value, json};
+use synod_auth::PermissionType::Readwrite;
+use synod_auth::Scope;
 
 const BEGIN: &str = "POST /v1/sagas";
 
@@ -102,6 +105,43 @@ fn a_request_with_wait_returns_when_the_saga_has_ended_or_the_time_is_up() {
     for invalid in ["", "30", "-1s", "soon"] {
         assert_eq!(client.show(&format!("/v1/sagas/s2?wait={invalid}")).error(), (400, "malformed"));
     }
+}
+
+#[test]
+fn the_costly_step_of_one_user_overtakes_those_of_another() {
+    const STEPS: usize = 30;
+    let root = Client::root(Host::new(3));
+    root.create("list", "linearizable");
+    let puts = Vec::from_iter((0..100).map(|key| json!({"put": {"key": format!("k{key}"), "value": ""}})));
+    assert_eq!(
+        root.status("POST /v1/transactions", json!({"branches": [{"participant": "list", "work": puts}]})),
+        200
+    );
+    root.write("list", "position", "0");
+    let [greedy, modest] = ["greedy", "modest"].map(|name| {
+        let client = root.add_user(name);
+        root.permit(name, &[scoped(Scope::Sagas, "", Readwrite), keys("list", "", Readwrite)]);
+        client
+    });
+
+    // The output of a step is its position among all costly ones.
+    let mut ops = vec![add("position", 1), get(json!("position"))];
+    ops.extend(vec![json!({"scan": {"prefix": "k"}}); 20]);
+    let costly = |name: &str, after| planned(name, "list", json!(ops), json!([]), after);
+    let parallel = Vec::from_iter((0..STEPS).map(|number| costly(&format!("s{number}"), &[])));
+    let late =
+        [planned("first", "list", json!([put("other", "")]), json!([]), &[]), costly("second", &["first"])];
+    // Both sagas begin when the leader has a quorum again.
+    root.isolate();
+    let begun = [(greedy, json!(parallel)), (modest, json!(late))]
+        .map(|(client, steps)| client.begin_http(BEGIN, json!({"name": "costly", "steps": steps})));
+    root.heal();
+
+    let [_, shown] =
+        begun.map(|begun| root.show(&format!("/v1/sagas/{}?wait=1m", begun().text("saga"))).json);
+    let position: usize =
+        shown["steps"][1]["output"][0].as_str().and_then(|it| it.parse().ok()).expect("a number");
+    assert!(position < STEPS / 2, "{position}");
 }
 
 #[test]

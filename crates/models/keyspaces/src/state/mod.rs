@@ -89,7 +89,7 @@ use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::Versions;
 use synod_replica::WallTime;
-use synod_replica::model::{Context, DataModel, Digest, ModelError, SharedMap, Table};
+use synod_replica::model::{Context, DataModel, Digest, ModelError, SharedMap, Table, TableView};
 use values::value_key;
 use versions::Clock;
 
@@ -286,7 +286,26 @@ pub struct Keyspaces {
     changed_keys: ChangedKeys,
 }
 
+/// The keyspaces at one moment, on their way to another thread.
+#[derive(Debug)]
+pub struct KeyspacesView(TableView);
+
+impl KeyspacesView {
+    /// Returns a state that can only be read. This loads the registry and the prepared transactions.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn open(&self) -> Result<Keyspaces, ModelError> {
+        Keyspaces::on(self.0.open())
+    }
+}
+
 impl Keyspaces {
+    /// Returns the current state, for a read on another thread.
+    pub fn view(&self) -> KeyspacesView {
+        KeyspacesView(self.table.view())
+    }
+
     /// Registry of keyspaces and external participants, with all applied commands.
     pub fn registry(&self) -> &Registry {
         &self.registry
@@ -328,6 +347,26 @@ impl Keyspaces {
         self.table.put(REGISTRY_KEY, self.registry.to_bytes());
         self.generation += 1;
         Ok(())
+    }
+
+    fn on(table: Table) -> Result<Keyspaces, ModelError> {
+        let mut keyspaces = Keyspaces {
+            table,
+            registry: Registry::default(),
+            generation: 0,
+            pauses: 0,
+            must_run: MustRun::new(),
+            prepared: Prepared::default(),
+            clock: Clock::default(),
+            time: WallTime::default(),
+            timing: None,
+            membership: None,
+            transfer: Transfer::default(),
+            recovery: Recovery::default(),
+            changed_keys: ChangedKeys::default(),
+        };
+        keyspaces.load_all()?;
+        Ok(keyspaces)
     }
 
     fn load_all(&mut self) -> Result<(), ModelError> {
@@ -448,28 +487,7 @@ impl DataModel for Keyspaces {
     type Response = Response;
 
     fn open(map: SharedMap) -> Result<Self, ModelError> {
-        let table = Table::open(map, PREFIX)?;
-        let registry = Registry::default();
-        let must_run = MustRun::new();
-        let prepared = Prepared::default();
-        let (clock, time, timing, membership, transfer) = Default::default();
-        let mut keyspaces = Keyspaces {
-            table,
-            registry,
-            generation: 0,
-            pauses: 0,
-            must_run,
-            prepared,
-            clock,
-            time,
-            timing,
-            membership,
-            transfer,
-            recovery: Recovery::default(),
-            changed_keys: ChangedKeys::default(),
-        };
-        keyspaces.load_all()?;
-        Ok(keyspaces)
+        Keyspaces::on(Table::open(map, PREFIX)?)
     }
 
     fn reload(&mut self) -> Result<(), ModelError> {

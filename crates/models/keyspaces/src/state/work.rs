@@ -107,6 +107,18 @@ impl ReadCheck {
     }
 }
 
+/// Reason why work gets no values.
+enum Unloaded {
+    Refused(Refusal),
+    Unreadable(ModelError),
+}
+
+impl From<ModelError> for Unloaded {
+    fn from(error: ModelError) -> Unloaded {
+        Unloaded::Unreadable(error)
+    }
+}
+
 fn digest(values: &Values) -> u64 {
     let mut digest = Fingerprint::new();
     for (key, item) in values {
@@ -169,29 +181,25 @@ impl Keyspaces {
         self.table.remember_scans(ops.iter().filter(|op| op.is_prefix()).count() > 1);
         let result = self.load_values(view, space, ops);
         self.table.remember_scans(false);
-        result
+        match result {
+            Ok(values) => Ok(Ok(values)),
+            Err(Unloaded::Refused(why)) => Ok(Err(why)),
+            Err(Unloaded::Unreadable(error)) => Err(error),
+        }
     }
 
-    fn load_values(
-        &self,
-        view: View<'_>,
-        space: KeyspaceId,
-        ops: &[KeyOp],
-    ) -> Result<Result<Values, Refusal>, ModelError> {
+    fn load_values(&self, view: View<'_>, space: KeyspaceId, ops: &[KeyOp]) -> Result<Values, Unloaded> {
         let mut values = Values::new();
         let mut bytes = 0;
         let mut examined = 0;
         let scan_bytes = count_deletions(ops) * PASSED_DELETION_BYTES;
-        for read in reads_of(ops) {
+        self.table.map().read_each(reads_of(ops), |read| {
             match read {
-                _ if bytes > LOADED_BYTES_MAX => return Ok(Err(Refusal::TooMuch)),
+                _ if bytes > LOADED_BYTES_MAX => return Err(Unloaded::Refused(Refusal::TooMuch)),
                 _ if is_placement(&read) => {}
                 KeyOp::Unchanged { since, .. } => {
-                    if let Err(why) =
-                        self.check_unchanged(space, &read, Version(since), view.pending(), &mut examined)?
-                    {
-                        return Ok(Err(why));
-                    }
+                    self.check_unchanged(space, &read, Version(since), view.pending(), &mut examined)?
+                        .map_err(Unloaded::Refused)?;
                 }
                 KeyOp::Scan { prefix, after, limit } => {
                     // One more pair shows if the scan is complete. It is not returned, so it may be large.
@@ -200,7 +208,7 @@ impl Keyspaces {
                         Start { space, prefix: prefix.as_bytes(), after: after.as_bytes(), last: None };
                     let page = self.page_in(view, start, max)?;
                     if page.is_large() && page.pairs.len() < max {
-                        return Ok(Err(Refusal::TooMuch));
+                        return Err(Unloaded::Refused(Refusal::TooMuch));
                     }
                     bytes += scan_bytes;
                     for (key, item) in page.pairs {
@@ -215,8 +223,9 @@ impl Keyspaces {
                 }
                 _ => {}
             }
-        }
-        Ok(Ok(values))
+            Ok(())
+        })?;
+        Ok(values)
     }
 
     /// Executes operations that only read, on the snapshot at a version.

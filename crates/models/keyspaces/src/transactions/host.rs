@@ -17,8 +17,9 @@ use super::listing::{PartialListing, phase_name};
 use super::plan::ExternalKind;
 use super::queue::Queue;
 use super::steps::KeyspaceStep;
+use super::trials::{TrialId, Untried};
 use super::{PARTICIPANTS_MAX, StepCall, participant_name, participant_names};
-use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
+use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, ProcessMessage, coordinator_of};
 use crate::state::LOCKS;
 use crate::{
     Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, Orphan, ProcessId, Receipt,
@@ -69,6 +70,7 @@ pub struct TransactionHost {
     pub(super) processes: ProcessHost,
     /// Inputs for the processes. Empty between two steps.
     pub(super) inputs: VecDeque<processes::Input>,
+    pub(super) untried: BTreeMap<TrialId, Untried>,
     pub(super) queue: Queue,
     /// Receivers of the processes' other replies, which limit their number.
     waiters: BTreeMap<Ticket, Waiter>,
@@ -146,6 +148,7 @@ impl TransactionHost {
                 waiting_max: limits.waiting_max,
             }),
             inputs: VecDeque::new(),
+            untried: BTreeMap::new(),
             queue: Queue::default(),
             waiters: BTreeMap::new(),
             last_ticket: Ticket(0),
@@ -172,9 +175,8 @@ impl TransactionHost {
             Input::Role { leads } => self.on_role(leads, context),
             Input::Proposed { proposal, outcome } => self.on_proposed(proposal, outcome, context),
             Input::Client { ticket, request } => self.on_request(ticket, request, context),
-            Input::Message(message) => {
-                self.inputs.extend(self.queue.admit(now, message).map(processes::Input::Message))
-            }
+            Input::Tried { trial, result } => self.on_tried(trial, result, context),
+            Input::Message(message) => self.admit(message, context),
             Input::Served { from, message } => {
                 self.inputs.push_back(processes::Input::Served { from, message })
             }
@@ -230,7 +232,7 @@ impl TransactionHost {
                 context.reply(ticket, Err(HostError::UnknownOutcome));
             }
         }
-        for job in self.queue.step_down().into_values() {
+        for job in self.queue.step_down().into_values().chain(self.take_untried()) {
             self.fail(job, HostError::NotLeader, context);
         }
         self.expiry.step_down();
@@ -239,7 +241,7 @@ impl TransactionHost {
     }
 
     fn on_interrupt(&mut self, context: &mut Context<'_>) {
-        for job in self.queue.take_waiting().into_values() {
+        for job in self.queue.take_waiting().into_values().chain(self.take_untried()) {
             self.fail(job, HostError::NotLeader, context);
         }
         for (id, job) in &mut self.queue.running {
@@ -322,6 +324,11 @@ impl TransactionHost {
         if let Proposer::Process(proposal) = proposer {
             self.inputs.push_back(processes::Input::Proposed { proposal, outcome });
         }
+    }
+
+    /// Passes a message to the processes, unless its work must wait for other work.
+    pub(super) fn admit(&mut self, sent: ProcessMessage, context: &Context<'_>) {
+        self.inputs.extend(self.queue.admit(context.now, sent).map(processes::Input::Message));
     }
 
     /// Passes all waiting inputs to the processes, including those that their effects cause.
@@ -416,7 +423,7 @@ impl TransactionHost {
                 return Ok(Some(Response::Transactions(PartialListing::new(
                     context.now,
                     &self.processes,
-                    state,
+                    registry,
                 ))));
             }
             (Request::Stats { .. }, _) => {
@@ -595,7 +602,7 @@ impl TransactionHost {
         let Some((saga, step)) = saga.and_then(|saga| Some((saga, saga.place(&call.step)?))) else { return };
         let timeout = saga.plan.steps[step].retry.timeout;
         let is_pivot = saga.plan.steps[step].is_pivot;
-        let Label { traceparent, guard, .. } = Label::of(&saga.plan);
+        let Label { user, traceparent, guard, .. } = Label::of(&saga.plan);
         // A saga must be able to end. So compensations, and the steps after the pivot, need no lock.
         let is_fenced = matches!(message, saga::Message::Act { is_final: true, .. });
         let guard = if is_fenced { guard } else { Bytes::new() };
@@ -603,7 +610,11 @@ impl TransactionHost {
         if registry.keyspace_on_log(KeyspaceId(service.0)).is_some() {
             if self.steps.insert(call.clone()) {
                 // A wait for locks ends first, so that the attempt shows its reason.
-                self.continue_step(Box::new(KeyspaceStep::new(call, message, guard)), timeout / 2, context);
+                self.continue_step(
+                    Box::new(KeyspaceStep::new(call, message, guard, user)),
+                    timeout / 2,
+                    context,
+                );
             }
         } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
             // The orchestrator repeats the request after its timeout.

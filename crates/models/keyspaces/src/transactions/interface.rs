@@ -1,7 +1,7 @@
 //! Types that a [`TransactionHost`](super::TransactionHost) and its program exchange.
 
 use super::groups::{Envelope, LastReport, MoveWait, Trouble};
-use super::{PartialListing, Transaction};
+use super::{PartialListing, Transaction, TrialError, TrialId, TrialRequest};
 use crate::processes::{self, ProcessMessage};
 use crate::{Command, GroupId, Limit, Outcome, Route, Version};
 use bytes::Bytes;
@@ -27,6 +27,13 @@ pub enum Input {
         proposal: ProposalId,
         /// Index and response of the applied entry, or the reason why it may not be applied.
         outcome: Result<(Index, crate::Response), ClientError>,
+    },
+    /// The end of a trial. Pass it before the state changes again, so that the data is still cached.
+    Tried {
+        /// The trial.
+        trial: TrialId,
+        /// An error if the work may not begin.
+        result: Result<(), TrialError>,
     },
     /// A client's request. It is answered by a [`Reply`].
     Client {
@@ -198,6 +205,8 @@ pub struct ServiceCall {
 pub struct Outbox {
     /// Log entries to propose, in order. Each is answered by [`Input::Proposed`].
     pub proposals: Vec<Proposal>,
+    /// Work to measure and to charge before it begins.
+    pub trials: Vec<TrialRequest>,
     /// Messages of two-phase commit to external participants and other clusters.
     pub messages: Vec<ProcessMessage>,
     /// Messages for the leaders of other groups.

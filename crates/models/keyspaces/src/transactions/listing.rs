@@ -7,7 +7,7 @@
 use super::{participant_name, participant_names};
 use crate::processes::ProcessHost;
 use crate::state::LOCKS;
-use crate::{GroupId, Keyspaces};
+use crate::{GroupId, KeyspaceId, Keyspaces, Registry};
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -150,7 +150,7 @@ pub struct PreparedBranch {
     pub tables: Vec<String>,
 }
 
-/// A [`Listing`] that may still lack the databases.
+/// A [`Listing`] that may still lack the databases, and the endpoints of other clusters.
 #[derive(Debug)]
 pub struct PartialListing {
     /// Time at which the coordinator and the keyspaces were read.
@@ -161,24 +161,27 @@ pub struct PartialListing {
     /// True if that coordinator is running, so the list of its open transactions is complete.
     knows_own: bool,
     transactions: BTreeMap<TxnId, TransactionStatus>,
+    /// The branches at keyspaces that wait for their coordinators.
+    in_doubt: Vec<(KeyspaceId, TxnId)>,
     unreachable: Vec<UnreachableDatabase>,
 }
 
 impl PartialListing {
-    pub(super) fn new(now: Time, processes: &ProcessHost, state: &Keyspaces) -> PartialListing {
+    pub(super) fn new(now: Time, processes: &ProcessHost, registry: &Registry) -> PartialListing {
         let mut listing = PartialListing {
             read_at: now,
-            names: participant_names(state.registry()).map(|(id, name)| (id, name.to_owned())).collect(),
+            names: participant_names(registry).map(|(id, name)| (id, name.to_owned())).collect(),
             own: processes.coordinator_id(),
             knows_own: processes.coordinator().is_some(),
             transactions: BTreeMap::new(),
+            in_doubt: Vec::new(),
             unreachable: Vec::new(),
         };
         let is_implicit = |id: NodeId| id == LOCKS || GroupId::of_participant(id).is_some();
         for open in processes.coordinator().into_iter().flat_map(Coordinator::transactions) {
             // The registry lacks the locks, and the keyspaces in other groups.
             for id in open.participants.iter().filter(|id| is_implicit(**id)) {
-                listing.names.insert(*id, participant_name(state.registry(), *id));
+                listing.names.insert(*id, participant_name(registry, *id));
             }
             listing.add_open(open);
         }
@@ -190,9 +193,7 @@ impl PartialListing {
             }
             for doubt in participant.in_doubt() {
                 listing.add_prepared(id, doubt.txn, now.since(doubt.since));
-                let contact = state.contact(space, doubt.txn.coordinator).ok().flatten();
-                listing.entry(doubt.txn).coordinator_at =
-                    contact.map(|contact| contact.endpoints).unwrap_or_default();
+                listing.in_doubt.push((space, doubt.txn));
             }
             participant.heuristics().into_iter().for_each(|one| listing.add_heuristic(id, one));
             for (key, txn) in participant.locks() {
@@ -270,6 +271,16 @@ impl PartialListing {
         }
     }
 
+    /// Adds the endpoints of the coordinators in other clusters, as far as they can be read. It is safe to
+    /// repeat.
+    pub fn add_contacts(&mut self, state: &Keyspaces) {
+        for (space, txn) in &self.in_doubt {
+            if let Ok(Some(contact)) = state.contact(*space, txn.coordinator) {
+                self.transactions.entry(*txn).and_modify(|status| status.coordinator_at = contact.endpoints);
+            }
+        }
+    }
+
     /// Adds the state of a database, which has arrived at `now`.
     pub fn add_database(&mut self, now: Time, id: NodeId, state: DatabaseState) {
         let later = now.since(self.read_at);
@@ -295,8 +306,8 @@ impl PartialListing {
         self.unreachable.push(UnreachableDatabase { name: self.name(id), why });
     }
 
-    /// Returns the listing.
-    pub fn finish(mut self) -> Listing {
+    /// Takes the listing.
+    pub fn finish(&mut self) -> Listing {
         let mut transactions: Vec<TransactionStatus> =
             std::mem::take(&mut self.transactions).into_values().collect();
         for status in transactions.iter_mut().filter(|status| status.state == PREPARED) {
@@ -308,6 +319,6 @@ impl PartialListing {
                 status.state = if status.is_damaged() { DAMAGED } else { HEURISTIC };
             }
         }
-        Listing { transactions, unreachable: self.unreachable }
+        Listing { transactions, unreachable: std::mem::take(&mut self.unreachable) }
     }
 }

@@ -26,6 +26,7 @@ mod queue;
 mod remote_cluster;
 mod sagas;
 mod steps;
+mod trials;
 
 pub use host::{TransactionConfig, TransactionHost};
 pub use interface::{
@@ -39,6 +40,7 @@ pub use listing::{
 pub use plan::{Branch, RouteChoice, Transaction, Work, adds_data, check_op, takes_keys};
 pub use remote_cluster::admitted;
 pub use sagas::{SAGA_EVENTS, SAGA_FILTERS, SagaEvent, SagaFilter, SagaStatus, StepStatus};
+pub use trials::{COSTLY_MIN, Trial, TrialError, TrialId, TrialRequest};
 
 use crate::{GroupId, Registry};
 use std::time::Duration;

@@ -1,10 +1,9 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostError, PARTICIPANTS_MAX, Problem, participant_name};
-use crate::state::View;
+use super::{BadRequest, HostError, PARTICIPANTS_MAX, Problem, Trial, participant_name};
 use crate::{
-    ExternalParticipant, IdempotencyKey, KEY_BYTES_MAX, KeyspaceId, Keyspaces, Limit, Limits, Model,
-    Registry, Route, Version,
+    ExternalParticipant, IdempotencyKey, KEY_BYTES_MAX, KeyspaceId, Limit, Limits, Model, Registry, Route,
+    Version,
 };
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -42,17 +41,18 @@ impl Transaction {
         Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
     }
 
-    /// Visits what the transaction reads in this group, if it returns values, or has operations on prefixes.
-    /// Only the latter can pass deleted keys and old versions.
-    pub fn trial(&self, state: &Keyspaces) {
+    /// Returns the reads of the transaction, if it returns values, writes nothing, or has operations on
+    /// prefixes. Only the latter can pass deleted keys and old versions.
+    pub fn trial(&self, registry: &Registry) -> Option<Trial> {
+        let keys = self.branches.iter().map(|it| if let Work::Keys(ops) = &it.work { &ops[..] } else { &[] });
         let reads = |op: &KeyOp| op.is_prefix() || matches!(op, KeyOp::Get { .. });
-        if self.branches.iter().any(|it| matches!(&it.work, Work::Keys(ops) if ops.iter().any(reads)))
-            && let Ok(planned) = plan(state.registry(), self.clone(), &Limits::HIGHEST, usize::MAX)
-        {
-            let view = self.at.filter(|at| state.has_version(*at)).map_or(View::Stored, View::At);
-            // Ignore the results: only those of the execution count.
-            planned.keys.iter().for_each(|(id, ops)| _ = state.load_locked(view, KeyspaceId(id.0), ops));
+        if !keys.clone().flatten().any(reads) && keys.flatten().any(KeyOp::writes) {
+            return None;
         }
+        let planned = plan(registry, self.clone(), &Limits::HIGHEST, usize::MAX).ok()?;
+        let at = (planned.route == Route::Snapshot).then(|| self.at.unwrap_or(Version(u64::MAX)));
+        let branches = planned.keys.into_iter().map(|(id, ops)| (KeyspaceId(id.0), ops)).collect();
+        Some(Trial { branches, at, query: None })
     }
 
     /// Returns the minimum [cost](synod_replica::model::Reads) of the transaction, whatever its trial finds.

@@ -102,29 +102,32 @@ pub const SAGA_EVENTS: [&str; 15] = [
 ];
 
 /// Selects sagas. A missing field selects all.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SagaFilter<'a> {
+#[derive(Clone, Debug, Default)]
+pub struct SagaFilter {
     /// One of [`SAGA_FILTERS`].
-    pub state: Option<&'a str>,
+    pub state: Option<String>,
     /// Name of the saga.
-    pub name: Option<&'a str>,
+    pub name: Option<String>,
     /// User who started it.
-    pub user: Option<&'a str>,
+    pub user: Option<String>,
     /// Service of one of its steps.
-    pub service: Option<&'a str>,
+    pub service: Option<String>,
 }
 
-impl SagaFilter<'_> {
+impl SagaFilter {
     fn selects(&self, saga: &SagaStatus) -> bool {
         let has_state = |state| match state {
             "open" => saga.is_open(),
             "stuck" => saga.is_stuck,
             state => saga.state == state,
         };
-        self.state.is_none_or(has_state)
-            && self.name.is_none_or(|name| saga.label.name == name)
-            && self.user.is_none_or(|user| saga.label.user == user)
-            && self.service.is_none_or(|service| saga.steps.iter().any(|step| step.service == service))
+        self.state.as_deref().is_none_or(has_state)
+            && self.name.as_deref().is_none_or(|name| saga.label.name == name)
+            && self.user.as_deref().is_none_or(|user| saga.label.user == user)
+            && self
+                .service
+                .as_deref()
+                .is_none_or(|service| saga.steps.iter().any(|step| step.service == service))
     }
 
     /// Returns up to `limit` sagas with ids below `below`, newest first. Also returns the value of `below`
@@ -138,7 +141,7 @@ impl SagaFilter<'_> {
         mut below: SagaId,
         limit: usize,
     ) -> Result<(Vec<SagaStatus>, Option<SagaId>), ModelError> {
-        let only_open = self.state.is_some_and(|state| !matches!(state, "done" | "compensated"));
+        let only_open = self.state.as_deref().is_some_and(|state| !matches!(state, "done" | "compensated"));
         let mut page = Vec::new();
         let mut examined = 0;
         let mut bytes = 0;

@@ -33,6 +33,8 @@ pub(super) struct KeyspaceStep {
     pub(super) once: Once,
     /// See [`Transaction::guard`](super::Transaction::guard).
     pub(super) guard: Bytes,
+    /// See [`Label::user`](crate::Label::user).
+    pub(super) user: String,
 }
 
 /// The next thing that the host must do for a step.
@@ -45,7 +47,7 @@ pub(super) enum Next {
 
 impl KeyspaceStep {
     /// Creates the step for the message that `call` identifies.
-    pub(super) fn new(call: StepCall, message: Message, guard: Bytes) -> KeyspaceStep {
+    pub(super) fn new(call: StepCall, message: Message, guard: Bytes, user: String) -> KeyspaceStep {
         let (work, given, once) = match message {
             Message::Act { saga, step, work, given, is_final, .. } => {
                 (work, given, Once::Action { saga, step, is_final })
@@ -55,7 +57,7 @@ impl KeyspaceStep {
             }
             _ => unreachable!("a call is an action or a compensation"),
         };
-        KeyspaceStep { call, work, given, once, guard }
+        KeyspaceStep { call, work, given, once, guard, user }
     }
 
     /// Answers from the step's mark, or returns the work that sets it. Only marks of the applied state are

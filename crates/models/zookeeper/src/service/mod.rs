@@ -276,7 +276,7 @@ impl Service {
         let turn = &mut self.shared.turn(now, tree, out);
         connection.refresh(turn);
         let progress = connection.run(has_room, turn);
-        if progress.is_err() && !tree.has_missed() {
+        if progress.is_err() && !tree.map().has_missed() {
             connection.close(UNTRUSTED);
         }
         self.connections.ready.remove(&id);

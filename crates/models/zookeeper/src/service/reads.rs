@@ -106,16 +106,17 @@ impl Reader<'_, '_> {
         let mut results = Vec::new();
         let mut bytes = 0;
         let bytes_max = self.turn.config.limits.result_bytes_max.min(MULTI_READ_BYTES_MAX);
-        for operation in operations {
+        self.turn.tree.map().read_each(operations, |operation| {
             // As in ZooKeeper, these reads set no watches.
             let result = separate(self.lookups.execute(operation, bytes_max))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
             let is_large = (bytes + self.lookups.acl_bytes) as u64 > self.turn.config.limits.result_bytes_max;
             if is_large || bytes as u64 > bytes_max || result == Err(ErrorCode::MARSHALLING) {
-                return Err(Limit::ReplySize.into());
+                return Err(Failure::from(Limit::ReplySize));
             }
             results.push(result);
-        }
+            Ok(())
+        })?;
         Ok(Response::Multi(results))
     }
 

@@ -9,7 +9,7 @@ use crate::path;
 use crate::protocol::{SessionId, Stat, Zxid};
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use synod_replica::model::{ModelError, Table};
+use synod_replica::model::{ModelError, SharedMap, Table};
 
 /// Number of nodes in one part of a count.
 const COUNT_PART_NODES: u64 = 4_096;
@@ -215,10 +215,8 @@ impl Tree {
         Ok((count, next))
     }
 
-    /// True if a read has failed only because it
-    /// [must not wait](synod_replica::model::SharedMap::has_missed).
-    pub(crate) fn has_missed(&self) -> bool {
-        self.table.map().has_missed()
+    pub(crate) fn map(&self) -> &SharedMap {
+        self.table.map()
     }
 
     /// Visits the pairs with a prefix whose keys follow `after`.

@@ -2,7 +2,7 @@
 //! about permissions.
 
 use super::retry::Retry;
-use super::{Response, read_state, respond};
+use super::{Response, fetch_state, read_state, respond};
 use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, Call, Context, Policy, Rejection};
 use std::mem;
@@ -67,6 +67,8 @@ enum Stage {
     Renewing(i64),
     /// Joins, leaves, or corrects records.
     Proposing(Box<Command>),
+    /// Checks the address of this member's own agent.
+    Advertising,
     /// A remote agent may come from a member that was ahead of this one.
     CatchingUp,
     Responding,
@@ -96,40 +98,44 @@ impl Exchange {
         loop {
             self.stage = match &self.stage {
                 Stage::Received if *is_leaving => propose(Command::Leave { agent: agent.clone() }),
-                Stage::Received => match read_state(cx, |consul| consul.lease_of(agent))? {
+                Stage::Received => match ready!(fetch_state(cx, |consul| consul.lease_of(agent)))? {
                     Some(lease) => Stage::Renewing(lease),
                     None => join(),
                 },
                 Stage::Renewing(lease) => match ready!(self.retry.renew(cx, *lease))? {
                     true if agent.is_remote() => report_or(Stage::CatchingUp),
-                    true => report_or(advertisement(cx)?.map_or(Stage::Responding, propose)),
+                    true => Stage::Advertising,
                     false => join(),
                 },
                 Stage::Proposing(command) => {
                     let users = cx.state().users().checked();
                     match ready!(self.retry.propose(cx, command, &Author::default(), users))? {
                         Ok(_) if *is_leaving => Stage::Responding,
-                        Ok(_) if matches!(**command, Command::Join { .. }) => {
-                            report_or(advertisement(cx)?.map_or(Stage::Responding, propose))
-                        }
+                        Ok(_) if matches!(**command, Command::Join { .. }) => Stage::Advertising,
                         Ok(_) => report_or(Stage::Responding),
                         Err(refusal) => return Poll::Ready(Ok(Err(refusal))),
                     }
+                }
+                Stage::Advertising => {
+                    report_or(ready!(cx.without_waiting(advertisement))?.map_or(Stage::Responding, propose))
                 }
                 Stage::CatchingUp => {
                     ready!(self.retry.barrier(cx))?;
                     Stage::Responding
                 }
                 Stage::Responding => {
-                    if read_state(cx, |consul| consul.inventory_index(&agent.node))? != *seen {
+                    let index = |cx: &mut Context<'_>| read_state(cx, |it| it.inventory_index(&agent.node));
+                    if ready!(cx.check_without_waiting(index))? != *seen {
                         if agent.is_remote() {
                             ready!(cx.room(STREAM_PART_BYTES));
                         }
                         ready!(cx.long_step());
                     }
-                    let acknowledgement = read_state(cx, |consul| consul.acknowledge(agent, *seen))?;
-                    let directory = if agent.is_remote() { directory(cx)? } else { Directory::default() };
-                    return Poll::Ready(Ok(Ok(Acknowledgement { directory, ..acknowledgement })));
+                    return cx.without_waiting(|cx| {
+                        let acknowledgement = read_state(cx, |consul| consul.acknowledge(agent, *seen))?;
+                        let directory = if agent.is_remote() { directory(cx)? } else { Directory::default() };
+                        Ok(Ok(Acknowledgement { directory, ..acknowledgement }))
+                    });
                 }
             };
         }

@@ -249,6 +249,14 @@ fn read_state<T>(
     read(cx.state().consul()).map_err(|error| cx.on_state_error("a read of Consul's data", error))
 }
 
+/// Same as [`read_state`], [without waiting for the disk](Context::without_waiting).
+fn fetch_state<T>(
+    cx: &mut Context<'_>,
+    read: impl Fn(&synod_consul::Consul) -> Result<T, ModelError>,
+) -> Poll<Result<T, Rejection>> {
+    cx.without_waiting(|cx| read_state(cx, &read))
+}
+
 fn respond(response: Response) -> Poll<Result<super::Response, Rejection>> {
     Poll::Ready(Ok(super::Response::Consul(response)))
 }

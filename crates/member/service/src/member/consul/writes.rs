@@ -4,7 +4,7 @@
 //! no log entry, so the member catches up before it. In both cases, changed users cause another admission.
 
 use super::retry::Retry;
-use super::{Response, read_state, respond};
+use super::{Response, fetch_state, read_state, respond};
 use crate::member::{self, AuditResult, Call, CatchUp, Context, Policy, Rejection};
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Route};
@@ -169,12 +169,13 @@ pub(super) struct RenewCall {
     target: String,
     session: SessionId,
     retry: Retry,
+    is_fresh: bool,
     found: Option<synod_consul::Response>,
 }
 
 impl RenewCall {
     pub(super) fn new(route: Route, target: String, session: SessionId) -> RenewCall {
-        RenewCall { route, target, session, retry: Retry::default(), found: None }
+        RenewCall { route, target, session, retry: Retry::default(), is_fresh: false, found: None }
     }
 }
 
@@ -188,9 +189,13 @@ impl Call for RenewCall {
         let found = match &mut self.found {
             Some(found) => found,
             unread => {
-                ready!(self.retry.barrier(cx))?;
+                if !self.is_fresh {
+                    ready!(self.retry.barrier(cx))?;
+                    self.is_fresh = true;
+                }
                 let limits = cx.config.consul.limits;
-                let answer = read_state(cx, |consul| consul.read(&Query::Session(self.session), limits))?;
+                let answer =
+                    ready!(fetch_state(cx, |consul| consul.read(&Query::Session(self.session), limits)))?;
                 unread.insert(answer.map(|answer| answer.items))
             }
         };

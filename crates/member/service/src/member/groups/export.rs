@@ -3,9 +3,11 @@
 use super::layout;
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
 use crate::member::Context;
+use crate::member::reads::Reader;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId};
+use synod_replica::model::ModelError;
 
 /// Time in which a member must send a part with data. Then the backup asks the next one.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -14,7 +16,14 @@ type PartResult = Result<Result<ExportPart, ExportError>, LinkError>;
 
 /// The first group's request for one part.
 #[derive(Default)]
-pub(super) struct FetchPart(Option<Rpc>);
+pub(super) struct FetchPart {
+    own: PartReader,
+    rpc: Option<Rpc>,
+}
+
+/// The read of one part from this member's state.
+#[derive(Default)]
+pub(super) struct PartReader(Reader<(), Result<Result<ExportPart, ExportError>, ModelError>>);
 
 impl FetchPart {
     pub(super) fn poll(
@@ -25,9 +34,9 @@ impl FetchPart {
         request: &ExportRequest,
     ) -> Poll<PartResult> {
         if group == GroupId::FIRST {
-            return cx.long_step().map(|()| read_part(cx, request));
+            return self.own.poll(cx, request);
         }
-        let rpc = match &mut self.0 {
+        let rpc = match &mut self.rpc {
             Some(rpc) => rpc,
             unsent => unsent.insert(
                 send(cx, group, failures, request).ok_or(LinkError::Refused("its addresses are unknown"))?,
@@ -40,15 +49,18 @@ impl FetchPart {
     }
 }
 
-pub(super) fn read_part(cx: &mut Context<'_>, request: &ExportRequest) -> PartResult {
-    let unusable = LinkError::Refused("the member's state is being checked or repaired");
-    if cx.replica.comparison().is_disputed() {
-        return Err(unusable);
+impl PartReader {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, request: &ExportRequest) -> Poll<PartResult> {
+        let unusable = LinkError::Refused("the member's state is being checked or repaired");
+        if cx.replica.comparison().is_disputed() {
+            return Poll::Ready(Err(unusable));
+        }
+        let request = request.clone();
+        self.0.read_keyspaces(cx, move |state| state.export(&request)).map_err(|error| {
+            cx.on_view_error("a part of a backup", error);
+            unusable
+        })
     }
-    cx.state().keyspaces().export(request).map_err(|error| {
-        cx.on_state_error("a part of a backup", error);
-        unusable
-    })
 }
 
 fn send(cx: &mut Context<'_>, group: GroupId, failures: usize, request: &ExportRequest) -> Option<Rpc> {

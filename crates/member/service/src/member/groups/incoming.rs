@@ -1,7 +1,7 @@
 //! The accepting side of links. The sender's key takes the place of a login.
 
 use super::LayoutTicket;
-use super::export::{self, FetchPart};
+use super::export::{FetchPart, PartReader};
 use super::joining::{self, Acceptance};
 use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
 use super::{GroupRejection, is_further, layout, own_key, read_clock, reads, recovery, suspension, users};
@@ -65,6 +65,8 @@ struct Incoming {
     acceptance: Option<Acceptance>,
     following: upgrade::Following,
     deadline: Option<Time>,
+    /// Present once the state is fresh enough for a part of a backup.
+    export: Option<PartReader>,
 }
 
 impl Incoming {
@@ -169,10 +171,11 @@ impl Incoming {
                 ready!(copy.store(cx, &mut self.ticket)).map(|()| LinkResponse::Copied)
             }
             (LinkRequest::Export { request }, Some(_)) => {
-                if request.must_be_fresh() {
+                if request.must_be_fresh() && self.export.is_none() {
                     ready!(cx.barrier(&mut self.ticket))?;
                 }
-                export::read_part(cx, request).map(|part| LinkResponse::Export { part })
+                ready!(self.export.get_or_insert_default().poll(cx, request))
+                    .map(|part| LinkResponse::Export { part })
             }
             _ => Err(LinkError::Stranger),
         })

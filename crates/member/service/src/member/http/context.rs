@@ -6,7 +6,7 @@ use super::wait::{Halt, Handled, Wait};
 use super::{ApiError, HostCall, HostRoute, Request, Response};
 use crate::member::requests::{ToCoordinator, ToReplica};
 use crate::member::tickets::{Selector, select};
-use crate::member::transactions::ParticipantQuery;
+use crate::member::transactions::{Clearance, ParticipantQuery};
 use crate::member::{self, Effect, EffectTicket};
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,7 +16,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_api::error::ErrorCode;
 use synod_keyspaces::IdempotencyKey;
-use synod_keyspaces::transactions::{self, HostError};
+use synod_keyspaces::transactions::{self, HostError, TrialError};
 use synod_locks::Sequencer;
 use synod_protocols::Time;
 use synod_replica::ClientError;
@@ -24,9 +24,6 @@ use synod_replica::ClientError;
 /// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their
 /// own.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Work from which the read of a snapshot is a long step. The window of proposals does not bound such reads,
-/// because they have no entry.
-const LONG_READ_MIN: Duration = Duration::from_millis(5);
 
 /// Number of copies of a response that exist during its conversion: the pairs, the JSON values, and the text.
 const RESPONSE_COPIES: usize = 3;
@@ -141,6 +138,15 @@ impl Context<'_, '_> {
     }
 }
 
+/// Reads after a wait. The beginning of a handler for `GET` is such a read by itself.
+impl Context<'_, '_> {
+    /// Runs a read [without waiting for the disk](member::Context::without_waiting).
+    pub(super) fn read<T>(&mut self, read: impl Fn(&Context<'_, '_>) -> T) -> Poll<T> {
+        let Context { member, request, attempt } = self;
+        member.without_waiting(|member| read(&Context { member, request, attempt }))
+    }
+}
+
 /// Memory.
 impl Context<'_, '_> {
     /// Waits for the memory of a response with this many bytes of keys and values. The call keeps it until
@@ -186,34 +192,21 @@ impl Context<'_, '_> {
         };
         let began = self.now;
         let expires = self.queue_deadline().min(began + transaction.timeout.min(COORDINATOR_TIMEOUT) / 4 * 3);
+        let trial = transaction.trial(self.state().registry());
         let mut transaction = Some(transaction);
-        let mut measured = None;
-        let mut response_bytes = 0;
-        let mut turn = None;
+        let mut clearance = Clearance::new(expires);
         let mut running = None;
 
         Wait::new(move |cx| {
             if let Some(transaction) = &transaction {
-                if measured.is_none()
-                    && let Poll::Ready(trial) = cx.measure(|cx| transaction.trial(cx.state().keyspaces()))
-                {
-                    trial.result.ok_or_else(too_costly)?;
-                    let work = trial.work + member::sharing::work_of_keys(transaction.cost().max(1));
-                    let is_long_read =
-                        work >= LONG_READ_MIN && transaction.is_snapshot(cx.state().registry());
-                    measured = Some((work, is_long_read));
-                    response_bytes = trial.bytes.min(RESPONSE_BYTES_MAX);
+                if let Some(trial) = &trial {
+                    let bytes = ready!(clearance.measure(cx, trial))?;
+                    if cx.hold_response(bytes.min(RESPONSE_BYTES_MAX)).is_pending() {
+                        return clearance.wait(cx).map_err(Halt::from);
+                    }
                 }
-                if cx.hold_response(response_bytes).is_pending() {
-                    ready!(cx.until(expires));
-                    return Poll::Ready(Err(ClientError::Busy.into()));
-                }
-                if let Some((work, false)) = measured {
-                    ready!(cx.window_turn(&mut turn, work, expires))?;
-                } else if measured.is_none() || cx.long_step().is_pending() {
-                    ready!(cx.until(expires));
-                    return Poll::Ready(Err(ClientError::Busy.into()));
-                }
+                let is_read = |cx: &member::Context<'_>| transaction.is_snapshot(cx.state().registry());
+                ready!(clearance.take_turn(cx, transaction.cost(), is_read))?;
             }
             let response = running.get_or_insert_with(|| {
                 let mut transaction = transaction.take().expect("it begins once");
@@ -263,11 +256,16 @@ impl Context<'_, '_> {
     }
 }
 
-fn too_costly() -> ApiError {
-    let why = "the transaction would pass more deleted keys and old versions than txn-keys-max allows: use \
-               fewer or narrower scans, or try again later";
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why)
-        .at(synod_etcd::Limit::TxnKeys.name())
+impl From<TrialError> for ApiError {
+    fn from(error: TrialError) -> ApiError {
+        match error {
+            TrialError::Busy => ClientError::Busy.into(),
+            TrialError::TooCostly => {
+                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, error.to_string())
+                    .at(synod_etcd::Limit::TxnKeys.name())
+            }
+        }
+    }
 }
 
 pub(super) fn parse_sequencer(text: &str) -> Result<Sequencer, ApiError> {

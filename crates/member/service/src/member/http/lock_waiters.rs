@@ -5,7 +5,7 @@ use super::wait::{Halt, Wait};
 use crate::member::TaskId;
 use crate::member::tasks::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
-use std::task::Poll;
+use std::task::{Poll, ready};
 use synod_locks::{Changes, Topic};
 use synod_protocols::Time;
 
@@ -62,7 +62,7 @@ pub(super) fn wait_for(
     cx.services.http.lock_waiters.enter(call, topic);
 
     Wait::new(move |cx| {
-        if is_met(cx)? || cx.conditions.leader != leader {
+        if ready!(cx.read(&is_met))? || cx.conditions.leader != leader {
             return Poll::Ready(Ok(()));
         }
         cx.wake_on_leader_change();

@@ -55,13 +55,21 @@ impl Wait<()> {
         let mut pause = Duration::from_millis(1);
         Wait::new(move |cx| {
             let applied = cx.replica.applied();
-            let has_advanced = checked.replace(applied) != Some(applied);
-            if cx.now >= deadline || (has_advanced && is_met(cx)?) {
+            if cx.now >= deadline || (checked != Some(applied) && ready!(cx.read(&is_met))?) {
                 return Poll::Ready(Ok(()));
             }
+            checked = Some(applied);
             pause = (pause * 2).min(pause_max).min(deadline.since(cx.now));
             cx.poll_again_after(pause)
         })
+    }
+
+    /// Continues with a [read](Context::read) of the state.
+    pub(super) fn then_read<T: 'static>(
+        self,
+        read: impl Fn(&Context<'_, '_>) -> Result<T, Halt> + 'static,
+    ) -> Handled<T> {
+        self.then(|_, ()| Ok(Wait::new(move |cx| cx.read(&read))))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The job that steps the [`TransactionHost`] and routes its output.
 
+use super::clearance::TrialJob;
 use super::{
     Credentials, Envelope, ParticipantEffect, ParticipantEvent, PeerError, Remote, To, registration,
 };
@@ -14,7 +15,7 @@ use synod_api::participants::Registration;
 use synod_auth::Scope;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
 use synod_keyspaces::transactions::{
-    Input, Notice, Outbox, Proposal, ProposalId, TransactionConfig, TransactionHost, admitted,
+    COSTLY_MIN, Input, Notice, Outbox, Proposal, ProposalId, TransactionConfig, TransactionHost, admitted,
     participant_name,
 };
 use synod_keyspaces::{GroupId, KeyspaceId, MustRun, Version};
@@ -30,9 +31,6 @@ type EntryTicket = Ticket<(Index, synod_keyspaces::Response)>;
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
-
-/// Cost from which an entry waits for the window of proposals, unless its call has just done so.
-const QUEUED_COST_MIN: u64 = 500;
 
 #[derive(Default)]
 pub(super) struct Driver {
@@ -203,7 +201,7 @@ impl Driver {
         if cx.state().keyspaces().membership().is_some() {
             host.set_wall_clock(groups::read_clock(cx));
         }
-        let has_had_turn = matches!(input, Input::Client { .. });
+        let has_had_turn = matches!(input, Input::Client { .. } | Input::Tried { .. });
         let mut out = Outbox::default();
         host.step(cx.now, input, cx.replica.applied(), cx.state().keyspaces(), &mut out);
 
@@ -211,6 +209,7 @@ impl Driver {
             let ticket = propose(cx, &proposal, has_had_turn);
             self.proposals.insert(ticket.id, (ticket, proposal.id));
         }
+        out.trials.into_iter().for_each(|request| _ = cx.tasks.spawn(TrialJob::new(request)));
         for sent in out.messages {
             let time_left = sent.message.txn().map(|txn| self.host(cx).time_left(cx.now, txn));
             route(cx, sent, time_left.unwrap_or_default());
@@ -246,14 +245,14 @@ impl Leadership {
     }
 }
 
-/// Submits an entry. Steps of sagas, retries and forwarded work have no call here, so the costly ones among
-/// them share the window as one client.
+/// Submits an entry. Work that has waited since its turn, for example for a lock, can become ready in large
+/// amounts. So its costly entries wait for the window again, as one client.
 fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> EntryTicket {
     let command = proposal.to_log();
     let replication = sharing::Proposal::work_of(&command);
     let request = requests::transaction_entry(command);
     let work = work_of_keys(proposal.cost);
-    if !has_had_turn && proposal.cost >= QUEUED_COST_MIN {
+    if !has_had_turn && proposal.cost >= COSTLY_MIN {
         return cx.submit_in_turn(cx.id(), request, work);
     }
     let ticket = cx.submit(request);

@@ -4,6 +4,7 @@
 //! replica's replies and the [`ParticipantEvent`]s of the host, and routes their messages. The host owns the
 //! connections to databases, HTTP services and other clusters.
 
+mod clearance;
 mod driver;
 mod envelope;
 mod exchanges;
@@ -19,6 +20,8 @@ pub use interface::{
     Credentials, ParticipantEffect, ParticipantEvent, ParticipantQuery, PeerError, QueryError, Remote,
 };
 pub use url::{BadUrl, Base};
+
+pub(super) use clearance::Clearance;
 
 use super::{Context, TaskId, Tasks};
 use driver::Driver;

@@ -246,10 +246,14 @@ pub(in crate::member) fn serve_check(
     let deadline = *deadline.get_or_insert(cx.now + cx.config.groups.call_timeout);
     ready!(catch_up(cx, applied, deadline))?;
 
-    let mut examined = 0;
-    let state = cx.state().keyspaces();
-    let answers = watched.iter().take(CHECKS_MAX).map(|it| state.may_have_changed(it, &mut examined));
-    Poll::Ready(match answers.collect() {
+    let answers = ready!(cx.without_waiting(|cx| {
+        let mut examined = 0;
+        let mut answers = Vec::new();
+        let check =
+            |it| cx.state().keyspaces().may_have_changed(it, &mut examined).map(|it| answers.push(it));
+        cx.state().map().read_each(watched.iter().take(CHECKS_MAX), check).map(|()| answers)
+    }));
+    Poll::Ready(match answers {
         Ok(answers) => Ok(LinkResponse::HasChanged { answers }),
         Err(error) => {
             cx.on_state_error("the versions of a key", error);

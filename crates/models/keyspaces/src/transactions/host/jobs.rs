@@ -86,8 +86,8 @@ impl TransactionHost {
                     needs_two_phases: false,
                     guard: step.guard.clone(),
                 };
-                let job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
-                self.enqueue(job, context);
+                let user = step.user.clone();
+                self.try_job(Job::new(context.now, Owner::Step(step), work, (None, timeout)), user, context);
             }
             Next::Run(_) => self.end_step(&step, Next::Answer(None), context),
             answer => self.end_step(&step, answer, context),

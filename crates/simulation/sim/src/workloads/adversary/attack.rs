@@ -33,6 +33,7 @@ const HARMFUL: &[(Kind, usize, u16)] = &[
     (Kind::ConsulWrite, 1, 12),
     (Kind::HttpScans, 1, 24),
     (Kind::HttpWrite, 1, 12),
+    (Kind::Saga, 1, 4),
     (Kind::ZooKeeperGets, 1, 24),
     (Kind::ZooKeeperSets, 1, 2),
 ];

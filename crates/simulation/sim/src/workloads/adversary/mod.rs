@@ -43,7 +43,7 @@ const TURNS_PER_ELECTION: u64 = 4;
 const SMALL: [Kind; 7] =
     [Kind::Get, Kind::Probe, Kind::Login, Kind::Put, Kind::Grant, Kind::Renew, Kind::ConsulWait];
 /// Their other requests.
-const LARGE: [Kind; 12] = [
+const LARGE: [Kind; 13] = [
     Kind::List,
     Kind::Gets,
     Kind::Upload,
@@ -53,6 +53,7 @@ const LARGE: [Kind; 12] = [
     Kind::ConsulWrite,
     Kind::HttpScans,
     Kind::HttpWrite,
+    Kind::Saga,
     Kind::ZooKeeperGets,
     Kind::ZooKeeperSets,
     Kind::ZooKeeperWatch,

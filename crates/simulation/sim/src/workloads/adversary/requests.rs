@@ -6,6 +6,7 @@ use super::super::{http, setup};
 use crate::cluster::{Cluster, Output, etcd_call};
 use bytes::Bytes;
 use prost::Message as _;
+use serde_json::json;
 use std::time::Duration;
 use synod_consul::api::{Blocking, Operation, Read, Write};
 use synod_consul::{Command, Content, Index, Op, Query, Verb};
@@ -68,6 +69,8 @@ pub(super) enum Kind {
     ConsulWrite,
     HttpScans,
     HttpWrite,
+    /// A saga whose steps scan at the same time.
+    Saga,
     ZooKeeperGets,
     ZooKeeperSets,
     ZooKeeperWatch,
@@ -139,6 +142,7 @@ impl Kind {
             Kind::ConsulWrite => consul_write(key, value, consul_gets),
             Kind::HttpScans => transaction(scans),
             Kind::HttpWrite => transaction([scans, vec![keyspace_put(name, value.len())]].concat()),
+            Kind::Saga => saga(times),
             Kind::ZooKeeperGets => {
                 let get = ZkOp::GetData { path: format!("/{LARGE}"), watch: false };
                 session(vec![get; times].into_iter().chain([ZkOp::Close]))
@@ -243,7 +247,7 @@ fn users() -> Vec<Call> {
         [shared, synod_auth::ROOT]
             .map(|name| unary("Auth/RoleAdd", &AuthRoleAddRequest { name: name.into() })),
     );
-    for scope in [Scope::Store, Scope::Keyspace, Scope::ConsulKeys, Scope::Transactions] {
+    for scope in [Scope::Store, Scope::Keyspace, Scope::ConsulKeys, Scope::Transactions, Scope::Sagas] {
         let all = Bytes::from(if scope.has_keys() { "\0" } else { "" });
         let perm = Some(Permission {
             perm_type: permission::Type::Readwrite.into(),
@@ -309,6 +313,13 @@ fn keyspace_put(key: &str, bytes: usize) -> KeyOp {
 
 fn transaction(work: Vec<KeyOp>) -> Call {
     http_call(&http::Request::run(&http::transaction([(KEYSPACE, work)], 5_000)))
+}
+
+fn saga(steps: usize) -> Call {
+    let work = json!({"ops": vec![json!({"scan": {"prefix": LARGE}}); 4]});
+    let step = |number| json!({"name": format!("s{number}"), "service": KEYSPACE, "action": work, "compensation": work, "after": []});
+    let body = json!({"name": "scans", "steps": Vec::from_iter((0..steps).map(step))});
+    http_call(&http::Request::post("/v1/sagas", &body))
 }
 
 fn http_call(request: &http::Request) -> Call {

@@ -122,7 +122,7 @@ routes!(
             let deadline = cx.end_of_wait(wait.min(remaining / 2).min(WAIT_MAX));
             let is_held = |cx: &Context<'_, '_>| Ok(find_permitted(cx)?.sequencer.is_some());
             wait_for(cx, Topic::Claim(id), deadline, is_held)
-                .map(move |cx, ()| Ok(describe_status(find_permitted(cx)?, remaining)))
+                .then_read(move |cx| Ok(describe_status(find_permitted(cx)?, remaining)))
         })
     }
 
@@ -204,7 +204,7 @@ routes!(
             Ok(version_of(locks::get(cx.state().locks().table(), name.as_bytes())?.as_ref()) != since)
         };
         wait_for(cx, Topic::Lock(name.clone()), deadline, has_changed)
-            .map(move |cx, ()| Ok(describe_lock(cx.state().locks(), &name, Owner(from))?))
+            .then_read(move |cx| Ok(describe_lock(cx.state().locks(), &name, Owner(from))?))
     }
 
     /// List the locks that are not free

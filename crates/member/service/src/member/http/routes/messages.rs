@@ -5,11 +5,11 @@ use super::keyspaces::{require_room, unknown};
 use super::prelude::*;
 use crate::member::groups;
 use crate::member::http::permissions::replying_participant;
-use crate::member::transactions::{self, Envelope, RemoteKeyspace, To, registration};
+use crate::member::transactions::{self, Clearance, Envelope, RemoteKeyspace, To, registration};
 use std::time::Duration;
 use synod_api::participants::CommitMessages;
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{adds_data, admitted, check_op};
+use synod_keyspaces::transactions::{Trial, TrialError, adds_data, admitted, check_op};
 use synod_keyspaces::{Command, Contact, KeyspaceId, Limit};
 use synod_protocols::commit::{Decision, KeyOp, Message, Outcome, Refusal, TxnId, Vote, one_line};
 use synod_protocols::{NodeId, Wire};
@@ -93,9 +93,18 @@ fn deliver_to_keyspace(
                 let reason = Refusal::Unavailable { why: shortage.message };
                 exchange_refusing(cx, coordinator, to, messages, reason, grows)
             }
-            (None, Ok(())) => exchange(cx, coordinator, to, messages),
+            (None, Ok(())) => clear(cx, Trial::of(vec![(space, ops)])).then(move |cx, result| match result {
+                Ok(()) => exchange(cx, coordinator, to, messages),
+                Err(error) => exchange_refusing(cx, coordinator, to, messages, error.into(), |_| true),
+            }),
         }
     })
+}
+
+/// Waits for the trial and the turn of costly work.
+fn clear(cx: &Context<'_, '_>, trial: Option<Trial>) -> Wait<Result<(), TrialError>> {
+    let mut clearance = Clearance::new(cx.queue_deadline());
+    Wait::new(move |cx| trial.as_ref().map_or(Poll::Ready(Ok(())), |trial| clearance.poll(cx, trial)).map(Ok))
 }
 
 /// Exchanges messages with a keyspace, but omits the work of those that are refused. The keyspace then

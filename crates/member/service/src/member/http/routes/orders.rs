@@ -28,15 +28,15 @@ routes!(
     /// order is in progress, this one waits for its end.
     #[route("GET /v1/orders/{id}", Access::User, leader_only, linearizable, parameters(&[ID]), example_status(404))]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
-        let settle = requests::settle(stored_id(cx, &cx.segment(&ID)));
-        cx.coordinate(settle)
-            .then(|cx, settled| settled.map_or_else(|error| Err(error.into()), |()| describe(cx)))
+        let id = stored_id(cx, &cx.segment(&ID));
+        let settled = cx.coordinate(requests::settle(id.clone())).map(|_, settled| Ok(settled?))?;
+        settled.then_read(move |cx| Ok(cx.state().keyspaces().stored_receipt(&id)?))?.then(describe)
     }
 );
 
-fn describe(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
+fn describe(cx: &mut Context<'_, '_>, stored: Option<StoredReceipt>) -> Handled<api::Order> {
     let id = cx.segment(&ID).into_owned();
-    let Some(stored) = cx.state().keyspaces().stored_receipt(&stored_id(cx, &id))? else {
+    let Some(stored) = stored else {
         let why = "this user has no order with this id: it has not taken effect, or has expired";
         return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::OrderUnknown, why).into());
     };

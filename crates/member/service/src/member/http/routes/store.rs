@@ -82,13 +82,12 @@ routes!(
         // An id as the position would reveal a lease of another user.
         let mut position: usize = cx.query(&AFTER).unwrap_or("0").parse().map_err(|_| invalid_after())?;
         let candidates = cx.state().store().leases().iter().skip(position).take(LEASES_VISITED_MAX);
-        let mut candidates = Vec::from_iter(candidates).into_iter();
+        let mut candidates = Vec::from_iter(candidates).into_iter().peekable();
 
         let mut page = Vec::new();
         Ok(Wait::new(move |cx| {
-            let store = cx.state().store();
-            let Some((id, ttl)) = candidates.next().filter(|_| page.len() < limit) else {
-                let more = position < store.leases().len();
+            let Some(&(id, ttl)) = candidates.peek().filter(|_| page.len() < limit) else {
+                let more = position < cx.state().store().leases().len();
                 return Poll::Ready(Ok(LeasePage {
                     leases: mem::take(&mut page),
                     more,
@@ -96,8 +95,11 @@ routes!(
                 }));
             };
 
+            let keys =
+                ready!(cx.without_waiting(|cx| cx.state().store().first_lease_keys(id, LEASE_KEYS_MAX)));
+            let (keys, more_keys) = keys.map_err(unreadable)?;
+            candidates.next();
             position += 1;
-            let (keys, more_keys) = store.first_lease_keys(id, LEASE_KEYS_MAX).map_err(unreadable)?;
             let keys = Vec::from_iter(keys.into_iter().filter(|key| cx.may_read(key, &[])).map(Text));
             if !keys.is_empty() || cx.may_read(&[0], &[0]) {
                 page.push(Lease { id: id.to_string(), ttl: ttl.as_secs(), keys, more_keys });

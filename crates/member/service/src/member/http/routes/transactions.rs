@@ -177,14 +177,17 @@ routes!(
 pub(super) fn listing(cx: &mut Context<'_, '_>) -> Handled<Listing> {
     cx.coordinate(requests::list_transactions()).then(|cx, response| {
         let mut listing = response?;
-        cx.ask_participant(ParticipantQuery::InspectDatabases).map(|cx, databases| {
+        cx.ask_participant(ParticipantQuery::InspectDatabases).then(|cx, databases| {
             for (id, state) in databases {
                 match state {
                     Ok(state) => listing.add_database(cx.now, id, state),
                     Err(why) => listing.add_unreachable(id, why),
                 }
             }
-            Ok(listing.finish())
+            Ok(Wait::new(move |cx| {
+                ready!(cx.without_waiting(|cx| listing.add_contacts(cx.state().keyspaces())));
+                Poll::Ready(Ok(listing.finish()))
+            }))
         })
     })
 }

@@ -131,19 +131,14 @@ impl TransactionHost {
             }
             _ => {}
         }
-        match answer {
-            Some(message) => {
+        match (answer, contender) {
+            (Some(message), _) => {
                 _ = self.maybe_send_to_group(ProcessMessage { from: to, to: from, message }, context)
             }
-            None => {
-                let sent = ProcessMessage { from, to, message };
-                let sent = match contender {
-                    Some((txn, ops)) => self.queue.contend(context.now, (version, txn), &ops, sent),
-                    None => Some(sent),
-                };
-                let sent = sent.and_then(|sent| self.queue.admit(context.now, sent));
-                self.inputs.extend(sent.map(processes::Input::Message));
+            (None, Some((txn, ops))) => {
+                self.try_prepare((version, txn), ops, ProcessMessage { from, to, message }, context)
             }
+            (None, None) => self.admit(ProcessMessage { from, to, message }, context),
         }
     }
 

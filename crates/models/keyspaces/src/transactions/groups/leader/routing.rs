@@ -174,7 +174,7 @@ impl TransactionHost {
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
         let mut job = Job::new(context.now, owner, work, (None, timeout.min(self.limits.timeout_max)));
         job.routing.anchor = anchor;
-        let Some(why) = refusal else { return self.enqueue(job, context) };
+        let Some(why) = refusal else { return self.try_job(job, String::new(), context) };
         let id = self.next_ticket();
         self.abort(id, job, (None, why), context);
     }

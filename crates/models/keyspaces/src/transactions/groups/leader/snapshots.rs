@@ -11,13 +11,15 @@ use crate::state::{Pager, Parts, Slice, Visible, participant_in};
 use crate::transactions::groups::{Message, ReadPart, RequestId};
 use crate::transactions::interface::{HostError, Proposer, Response};
 use crate::transactions::queue::{Gathering, Job, Owner, Recipient};
-use crate::{GroupCommand, GroupId, KeyspaceId, Membership, Outcome, Route, Version};
+use crate::transactions::{Trial, TrialError, TrialId, TrialRequest};
+use crate::{GroupCommand, GroupId, KeyspaceId, Keyspaces, Membership, Outcome, Route, Version};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Footprint, KeyOp, Refusal, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time, Wire};
+use synod_replica::model::ModelError;
 
 /// Maximum number of waiting parts. Further ones are dropped, and their senders repeat them.
 const READS_MAX: usize = 20_000;
@@ -34,6 +36,16 @@ pub(super) struct WaitingPart {
     deadline: Time,
     /// A transaction in doubt that a page has met. The page is not read again until it has ended.
     awaited: Option<(KeyspaceId, TxnId)>,
+    trial: TrialState,
+}
+
+/// A part needs a trial if it is long, or needs the disk.
+#[derive(Debug, Default, PartialEq)]
+enum TrialState {
+    #[default]
+    None,
+    Running,
+    Ended(Result<(), TrialError>),
 }
 
 /// The client's group.
@@ -177,22 +189,35 @@ impl TransactionHost {
             part.branches
                 .iter()
                 .for_each(|(space, ops)| leading.mover.survey.count(&membership.layout, *space, ops));
+            let deadline = context.now + READ_WAIT;
             leading
                 .reads
-                .insert(sender, WaitingPart { part, deadline: context.now + READ_WAIT, awaited: None });
+                .insert(sender, WaitingPart { part, deadline, awaited: None, trial: TrialState::None });
+        }
+    }
+
+    pub(in crate::transactions) fn on_part_tried(
+        &mut self,
+        sender: (GroupId, RequestId),
+        result: Result<(), TrialError>,
+    ) {
+        if let Some(waiting) = self.groups.leading.reads.get_mut(&sender) {
+            waiting.trial = TrialState::Ended(result);
         }
     }
 
     pub(super) fn poll_reads(&mut self, context: &mut Context<'_>) {
         let mut wanted = Version(0);
         for (sender, mut waiting) in std::mem::take(&mut self.groups.leading.reads) {
-            if let Some(result) = self.try_read(&mut waiting, context).transpose() {
+            if let Some(result) = self.try_read(sender, &mut waiting, context).transpose() {
                 self.answer(sender, result, context);
-            } else {
+                continue;
+            }
+            if waiting.trial != TrialState::Running {
                 wanted = wanted.max(waiting.part.at);
                 self.groups.wake_at(waiting.deadline);
-                self.groups.leading.reads.insert(sender, waiting);
             }
+            self.groups.leading.reads.insert(sender, waiting);
         }
         if wanted > context.state.version() {
             self.groups.propose(Proposer::Clock, GroupCommand::Raise { to: wanted }, context);
@@ -202,9 +227,14 @@ impl TransactionHost {
     /// Reads a part, unless it must wait.
     fn try_read(
         &self,
+        sender: (GroupId, RequestId),
         waiting: &mut WaitingPart,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
     ) -> Result<Option<Outcome>, HostError> {
+        if waiting.trial == TrialState::Running {
+            return Ok(None);
+        }
+        let trial = std::mem::take(&mut waiting.trial);
         let state = context.state;
         let part = &waiting.part;
         let may_wait = context.now < waiting.deadline;
@@ -216,21 +246,28 @@ impl TransactionHost {
             Some((_, why)) => return Ok(Some(snapshot(part.at, Err(why)))),
             None => {}
         }
-        let Some(query) = &part.query else { return Ok(Some(state.read_snapshot(&part.branches, part.at)?)) };
 
-        let participant = NodeId(query.space.0);
-        let result = match state.read_range(query, part.at)? {
-            Some(Visible { found, in_doubt: None }) => Ok(vec![(participant, found.to_bytes())]),
-            Some(Visible { in_doubt: Some(txn), .. }) if may_wait => {
-                waiting.awaited = Some((query.space, txn));
-                return Ok(None);
+        let read = match trial {
+            TrialState::Ended(Ok(())) => Some(read_part(part, state)),
+            TrialState::Ended(Err(error)) => {
+                let participant = NodeId(part.branches.first().map_or(0, |(space, _)| space.0));
+                return Ok(Some(snapshot(part.at, Err(AbortReason::No { participant, why: error.into() }))));
             }
-            Some(Visible { in_doubt: Some(holder), .. }) => {
-                Err(Refusal::Locked { name: "a key of the page".into(), holder })
-            }
-            None => Err(Refusal::TooOld),
+            _ => state.table.map().if_short(|| read_part(part, state)),
         };
-        Ok(Some(snapshot(part.at, result.map_err(|why| AbortReason::No { participant, why }))))
+        let Some((outcome, in_doubt)) = read.transpose()? else {
+            let ReadPart { at, branches, query } = part.clone();
+            let trial = Trial { branches, at: Some(at), query };
+            context.out.trials.push(TrialRequest {
+                id: TrialId::of_part(sender),
+                trial,
+                user: String::new(),
+            });
+            waiting.trial = TrialState::Running;
+            return Ok(None);
+        };
+        waiting.awaited = in_doubt.filter(|_| may_wait);
+        Ok(waiting.awaited.is_none().then_some(outcome))
     }
 
     /// Returns the reason why a part cannot be read now, with true if waiting can help.
@@ -250,6 +287,26 @@ impl TransactionHost {
             Some((may_pass, AbortReason::No { participant: NodeId(space.0), why }))
         })
     }
+}
+
+/// Returns the outcome of a part, and the transaction in doubt that has kept a page from being read.
+fn read_part(
+    part: &ReadPart,
+    state: &Keyspaces,
+) -> Result<(Outcome, Option<(KeyspaceId, TxnId)>), ModelError> {
+    let Some(query) = &part.query else { return Ok((state.read_snapshot(&part.branches, part.at)?, None)) };
+    let participant = NodeId(query.space.0);
+    let refused = |why| snapshot(part.at, Err(AbortReason::No { participant, why }));
+    Ok(match state.read_range(query, part.at)? {
+        Some(Visible { found, in_doubt: None }) => {
+            (snapshot(part.at, Ok(vec![(participant, found.to_bytes())])), None)
+        }
+        Some(Visible { in_doubt: Some(holder), .. }) => (
+            refused(Refusal::Locked { name: "a key of the page".into(), holder }),
+            Some((query.space, holder)),
+        ),
+        None => (refused(Refusal::TooOld), None),
+    })
 }
 
 fn snapshot(version: Version, result: Result<Vec<(NodeId, Bytes)>, AbortReason>) -> Outcome {

@@ -5,6 +5,7 @@ mod plan;
 use super::orders;
 use super::prelude::*;
 use crate::member::http::permissions::denied;
+use crate::member::reads::Reader;
 use crate::member::transactions::registration;
 use crate::member::transactions::service_work::{
     DEPTH_MAX, OUTPUT_BYTES_MAX, StepKey, acted, is_too_deep, parse_key,
@@ -100,7 +101,7 @@ routes!(
             Ok(cx.state().keyspaces().saga_below(SagaId(id.0 + 1), true)? != Some(id))
         };
         Wait::until(cx.end_of_wait(wait), WAIT_POLL, has_ended)
-            .map(move |cx, ()| Ok(describe_with_history(cx, id)?))
+            .then_read(move |cx| Ok(describe_with_history(cx, id)?))
     }
 
     /// List sagas
@@ -126,10 +127,16 @@ routes!(
             return Err(denied("a permission `sagas` for reading").into());
         }
 
-        let filter = SagaFilter { state, name, user: user.or(own), service };
-        let (sagas, next) = filter.page(cx.state().keyspaces(), below, limit)?;
-        let sagas = sagas.into_iter().filter(|saga| is_visible(cx, saga)).map(describe).collect();
-        done(SagaPage { sagas, more: next.is_some(), next: next.map(|next| next.to_string()) })
+        let [state, name, user, service] =
+            [state, name, user.or(own), service].map(|it| it.map(String::from));
+        let filter = SagaFilter { state, name, user, service };
+        let mut reader = Reader::default();
+        Ok(Wait::new(move |cx| {
+            let filter = filter.clone();
+            let (sagas, next) = ready!(reader.read_keyspaces(cx, move |it| filter.page(it, below, limit)))?;
+            let sagas = sagas.into_iter().filter(|saga| is_visible(cx, saga)).map(describe).collect();
+            Poll::Ready(Ok(SagaPage { sagas, more: next.is_some(), next: next.map(|next| next.to_string()) }))
+        }))
     }
 
     /// Cancel a saga

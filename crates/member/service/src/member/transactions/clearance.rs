@@ -1,0 +1,106 @@
+//! The way of work at keyspaces to the coordinator: first its [trial](crate::member::trial), and then its
+//! turn in the window of proposals.
+//!
+//! A call takes this way itself. The steps of sagas and the work of other groups have no call, so each gets a
+//! job. A step is charged to the user who began its saga. All other such work counts as one client.
+
+use crate::member::sharing::{Account, Client, work_of_keys};
+use crate::member::{Context, Job, Ticket};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use synod_keyspaces::transactions::{Input, Trial, TrialError, TrialRequest};
+use synod_protocols::Time;
+
+/// Work from which the read of a snapshot is a long step. The window does not bound such reads, because they
+/// have no entry.
+const LONG_READ_MIN: Duration = Duration::from_millis(5);
+
+/// The progress of some work on that way.
+pub(in crate::member) struct Clearance {
+    /// Time at which the work stops waiting.
+    expires: Time,
+    /// The work that the trial has found, with the size of what it has read in bytes.
+    measured: Option<(Duration, usize)>,
+    turn: Option<Ticket>,
+}
+
+pub(super) struct TrialJob {
+    request: TrialRequest,
+    clearance: Option<Clearance>,
+}
+
+impl Clearance {
+    pub(in crate::member) fn new(expires: Time) -> Clearance {
+        Clearance { expires, measured: None, turn: None }
+    }
+
+    /// Runs the trial, unless it has ended. Returns the size of what it has read, in bytes.
+    pub(in crate::member) fn measure(
+        &mut self,
+        cx: &mut Context<'_>,
+        trial: &Trial,
+    ) -> Poll<Result<usize, TrialError>> {
+        if self.measured.is_none() {
+            let Poll::Ready(measured) = cx.measure(|cx| trial.run(cx.state().keyspaces())) else {
+                return self.wait(cx);
+            };
+            measured.result.ok_or(TrialError::TooCostly)?;
+            self.measured = Some((measured.work, measured.bytes));
+        }
+        Poll::Ready(Ok(self.measured.map_or(0, |(_, bytes)| bytes)))
+    }
+
+    /// Waits for the turn of work with this minimum cost, and charges it. `is_read` is asked only about much
+    /// work.
+    pub(in crate::member) fn take_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        cost: u64,
+        is_read: impl FnOnce(&Context<'_>) -> bool,
+    ) -> Poll<Result<(), TrialError>> {
+        let work = self.measured.map_or(Duration::ZERO, |(work, _)| work) + work_of_keys(cost.max(1));
+        if self.turn.is_some() || work < LONG_READ_MIN || !is_read(cx) {
+            return cx.window_turn(&mut self.turn, work, self.expires).map_err(|_| TrialError::Busy);
+        }
+        if cx.long_step().is_pending() { self.wait(cx) } else { Poll::Ready(Ok(())) }
+    }
+
+    /// Waits for another event, but fails when the work expires.
+    pub(in crate::member) fn wait<T>(&self, cx: &mut Context<'_>) -> Poll<Result<T, TrialError>> {
+        cx.until(self.expires).map(|()| Err(TrialError::Busy))
+    }
+
+    /// Takes the whole way. The part of a snapshot needs no turn: it is read in the same run as its trial,
+    /// which has had one.
+    pub(in crate::member) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        trial: &Trial,
+    ) -> Poll<Result<(), TrialError>> {
+        ready!(self.measure(cx, trial))?;
+        trial.cost().map_or(Poll::Ready(Ok(())), |cost| self.take_turn(cx, cost, |_| false))
+    }
+}
+
+impl TrialJob {
+    pub(super) fn new(request: TrialRequest) -> TrialJob {
+        TrialJob { request, clearance: None }
+    }
+}
+
+impl Job for TrialJob {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let TrialRequest { id, trial, user } = &self.request;
+        let Some(clearance) = &mut self.clearance else {
+            let client = if user.is_empty() { Client::Member } else { Client::User(user.as_str().into()) };
+            cx.tasks.set_account(cx.task, Account { client, ..Account::default() });
+            self.clearance = Some(Clearance::new(cx.queue_deadline()));
+            // A job would run at once. After this it takes a turn like a call, and the window has counted the
+            // work of the turns before it.
+            return cx.yield_now();
+        };
+        let result = ready!(clearance.poll(cx, trial));
+        cx.services.transactions.tell(cx.tasks, Input::Tried { trial: *id, result });
+        Poll::Ready(())
+    }
+}
