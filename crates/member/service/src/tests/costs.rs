@@ -147,8 +147,10 @@ fn repeat(count: usize, step: impl FnMut(usize)) -> Box<dyn Any> {
 /// Number of keys in a scattered read. It needs more fetches than a read gets, unless they are combined.
 const MANY: usize = 120;
 
-/// Each read has a name and a preparation.
-const SCATTERED: [(&str, fn(&Client), fn(&Client)); 7] = [
+/// The name of a read, its preparation, and the read.
+type Scattered = (&'static str, fn(&Client), fn(&Client));
+
+const SCATTERED: [Scattered; 7] = [
     (
         "etcd's transaction",
         |client| scattered().for_each(|key| client.put(&key, &long("v")).expect("it succeeds")),

@@ -105,6 +105,11 @@ impl ReadCheck {
         let reads: Vec<KeyOp> = puts.chain(reads_of(ops)).collect();
         (!reads.is_empty()).then(|| ReadCheck { reads, digest: digest(values) })
     }
+
+    /// Returns the operations that every member repeats.
+    pub(crate) fn reads(&self) -> &[KeyOp] {
+        &self.reads
+    }
 }
 
 /// Reason why work gets no values.

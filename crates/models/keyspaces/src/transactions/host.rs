@@ -14,7 +14,7 @@ use super::interface::{
     SagaRequest, ServiceCall, Stats,
 };
 use super::listing::{PartialListing, phase_name};
-use super::plan::ExternalKind;
+use super::plan::{ExternalKind, cost_of};
 use super::queue::Queue;
 use super::steps::KeyspaceStep;
 use super::trials::{TrialId, Untried};
@@ -80,7 +80,7 @@ pub struct TransactionHost {
     /// Ids of the idempotency keys of the requests in progress.
     pub(super) keys: BTreeSet<Bytes>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
-    steps: BTreeSet<StepCall>,
+    pub(super) steps: BTreeSet<StepCall>,
     /// Orphans to list with the next entry. Those beyond the limit are dropped, and found again later.
     orphans: Vec<(TxnId, NodeId)>,
     expiry: Expiry,
@@ -337,7 +337,10 @@ impl TransactionHost {
             let mut effects = processes::Outbox::default();
             self.processes.step(context.now, input, context.state, &mut effects);
             for processes::Proposal { id, step } in effects.proposals {
-                context.propose(Proposer::Process(id), self.timed(Command::Process { step }, context));
+                let cost = step.check.as_ref().map_or(0, |check| cost_of(check.reads()));
+                let command = self.timed(Command::Process { step }, context);
+                let id = ProposalId(Proposer::Process(id));
+                context.out.proposals.push(Proposal { id, command, guard: Bytes::new(), cost });
             }
             for sent in effects.messages {
                 if sent.to == LOCKS {

@@ -170,12 +170,17 @@ pub struct Proposal {
     pub command: Command,
     /// See [`Transaction::guard`]. If it refuses the entry, the outcome is [`crate::Executed::Fenced`].
     pub guard: bytes::Bytes,
-    /// The [cost](Transaction::cost) of an entry that executes work by itself, and otherwise 0. Only such an
-    /// entry may be overtaken by later ones, because it checks all of its conditions when it is applied.
+    /// The [cost](Transaction::cost) of the work that every member does for it.
     pub cost: u64,
 }
 
 impl Proposal {
+    /// True if later entries may overtake this one, because it checks all of its conditions when it is
+    /// applied.
+    pub fn may_wait(&self) -> bool {
+        matches!(self.id, ProposalId(Proposer::Job(_)))
+    }
+
     /// Encodes the entry for the log.
     pub fn to_log(&self) -> bytes::Bytes {
         let entry = self.command.to_log();

@@ -33,12 +33,22 @@ pub struct Transaction {
     pub key: Option<IdempotencyKey>,
     /// The [condition](synod_replica::model::DataModel::guard) of a sequencer. Empty without one.
     pub guard: Bytes,
+    /// Name of the user or the host that other groups charge for their part of the work. Empty if unknown.
+    pub client: String,
 }
 
 impl Transaction {
     /// Creates a transaction that takes the cheapest route, without a key.
     pub fn new(branches: Vec<Branch>, timeout: Duration) -> Transaction {
-        Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
+        Transaction {
+            branches,
+            route: RouteChoice::Auto,
+            timeout,
+            at: None,
+            key: None,
+            guard: Bytes::new(),
+            client: String::new(),
+        }
     }
 
     /// Returns the reads of the transaction, if it returns values, writes nothing, or has operations on

@@ -38,6 +38,8 @@ const RESERVATION: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) owner: Owner,
+    /// See [`Transaction::client`](super::Transaction::client).
+    pub(super) client: String,
     pub(super) work: Planned,
     /// Version to read, for a snapshot. `None` for the current one, once nothing that it reads is in doubt.
     pub(super) at: Option<Version>,
@@ -127,6 +129,7 @@ impl Job {
         Job {
             routing: Box::new(routing),
             owner,
+            client: String::new(),
             work,
             at,
             timeout,
@@ -138,6 +141,11 @@ impl Job {
             awaited: None,
             need: None,
         }
+    }
+
+    /// Lets the timeout begin again.
+    pub(super) fn restart(&mut self, now: Time) {
+        self.since = now;
     }
 
     pub(super) fn deadline(&self) -> Time {

@@ -6,15 +6,16 @@
 use super::groups::RequestId;
 use super::host::{Context, TransactionHost};
 use super::plan::cost_of;
-use super::queue::Job;
+use super::queue::{Job, Owner};
 use crate::processes::ProcessMessage;
 use crate::state::View;
 use crate::{Branches, GroupId, KeyspaceId, Keyspaces, RangeQuery, Version};
-use synod_protocols::NodeId;
 use synod_protocols::commit::{AbortReason, KeyOp, Message, Refusal, TxnId, Vote};
 use synod_protocols::log::Ticket;
+use synod_protocols::{NodeId, Time};
 
-/// Cost from which work needs a trial and a turn. Every operation on a prefix reaches it.
+/// Cost from which the work of another group or cluster needs a trial and a turn. Every operation on a prefix
+/// reaches it. Below it, the turn that the work has had at its origin suffices.
 pub const COSTLY_MIN: u64 = 500;
 
 /// The reads of some work at keyspaces. The program runs them to measure the work, and to fetch its data.
@@ -35,8 +36,10 @@ pub struct TrialRequest {
     pub id: TrialId,
     /// The reads.
     pub trial: Trial,
-    /// The user who has caused the work, or empty if that is unknown.
-    pub user: String,
+    /// See [`Transaction::client`](super::Transaction::client). That of a step is the user of its saga.
+    pub client: String,
+    /// Time after which nobody wants the work any more, if that is known.
+    pub expires: Option<Time>,
 }
 
 /// Identifies a [`TrialRequest`].
@@ -68,13 +71,17 @@ pub enum TrialError {
 #[derive(Debug)]
 pub(super) enum Untried {
     Job(Box<Job>),
-    Prepare { arrival: Version, txn: TxnId, ops: Vec<KeyOp>, sent: ProcessMessage },
+    Prepare { arrival: Version, txn: TxnId, ops: Vec<KeyOp>, sent: Box<ProcessMessage> },
 }
 
 impl Trial {
     /// Returns the trial of work for the log, unless its cost is below [`COSTLY_MIN`].
     pub fn of(branches: Branches) -> Option<Trial> {
-        Some(Trial { branches, at: None, query: None }).filter(|trial| trial.cost() >= Some(COSTLY_MIN))
+        Some(Trial::new(branches)).filter(|trial| trial.cost() >= Some(COSTLY_MIN))
+    }
+
+    fn new(branches: Branches) -> Trial {
+        Trial { branches, at: None, query: None }
     }
 
     /// Makes the reads. Their results and errors do not matter, because only those of the execution count.
@@ -95,6 +102,10 @@ impl Trial {
 }
 
 impl TrialId {
+    pub(super) fn of_prepare(txn: TxnId, participant: NodeId) -> TrialId {
+        TrialId(Subject::Prepare(txn, participant))
+    }
+
     pub(super) fn of_part((group, request): (GroupId, RequestId)) -> TrialId {
         TrialId(Subject::Part(group, request))
     }
@@ -108,9 +119,14 @@ impl From<TrialError> for Refusal {
 
 impl TransactionHost {
     /// Queues a step or a forwarded transaction, after its trial if it needs one.
-    pub(super) fn try_job(&mut self, job: Job, user: String, context: &mut Context<'_>) {
+    pub(super) fn try_job(&mut self, job: Job, context: &mut Context<'_>) {
         let id = TrialId(Subject::Job(self.next_ticket()));
-        self.try_work(id, job.branches(), user, Untried::Job(Box::new(job)), context);
+        let (trial, expires) = match job.owner {
+            Owner::Step(_) => (Some(Trial::new(job.branches())), None),
+            Owner::Client { .. } => (Trial::of(job.branches()), Some(job.deadline())),
+        };
+        let request = trial.map(|trial| TrialRequest { id, trial, client: job.client.clone(), expires });
+        self.try_work(request, Untried::Job(Box::new(job)), context);
     }
 
     /// The same for the `Prepare` of another group, whose transaction has this time of arrival.
@@ -119,11 +135,13 @@ impl TransactionHost {
         (arrival, txn): (Version, TxnId),
         ops: Vec<KeyOp>,
         sent: ProcessMessage,
+        client: String,
         context: &mut Context<'_>,
     ) {
-        let id = TrialId(Subject::Prepare(txn, sent.to));
-        let branches = vec![(KeyspaceId(sent.to.0), ops.clone())];
-        self.try_work(id, branches, String::new(), Untried::Prepare { arrival, txn, ops, sent }, context);
+        let id = TrialId::of_prepare(txn, sent.to);
+        let trial = Trial::of(vec![(KeyspaceId(sent.to.0), ops.clone())]);
+        let request = trial.map(|trial| TrialRequest { id, trial, client, expires: None });
+        self.try_work(request, Untried::Prepare { arrival, txn, ops, sent: Box::new(sent) }, context);
     }
 
     pub(super) fn on_tried(
@@ -145,31 +163,31 @@ impl TransactionHost {
         std::mem::take(&mut self.untried).into_values().filter_map(job).collect()
     }
 
-    fn try_work(
-        &mut self,
-        id: TrialId,
-        branches: Branches,
-        user: String,
-        work: Untried,
-        context: &mut Context<'_>,
-    ) {
-        match Trial::of(branches) {
+    fn try_work(&mut self, request: Option<TrialRequest>, work: Untried, context: &mut Context<'_>) {
+        match request {
             None => self.resume(work, Ok(()), context),
             // The sender has repeated its message.
-            Some(_) if self.untried.contains_key(&id) => {}
-            Some(_) if self.untried.len() >= self.limits.waiting_max => {
+            Some(request) if self.untried.contains_key(&request.id) => {}
+            // Steps do not count, because the orchestrator limits their number.
+            Some(_) if self.untried.len() >= self.limits.waiting_max + self.steps.len() => {
                 self.resume(work, Err(TrialError::Busy), context)
             }
-            Some(trial) => {
-                self.untried.insert(id, work);
-                context.out.trials.push(TrialRequest { id, trial, user });
+            Some(request) => {
+                self.untried.insert(request.id, work);
+                context.out.trials.push(request);
             }
         }
     }
 
     fn resume(&mut self, work: Untried, result: Result<(), TrialError>, context: &mut Context<'_>) {
         match (work, result) {
-            (Untried::Job(job), Ok(())) => self.enqueue(*job, context),
+            (Untried::Job(mut job), Ok(())) => {
+                // A step must run even if its trial takes longer than its timeout. Its retry finds the mark.
+                if matches!(job.owner, Owner::Step(_)) {
+                    job.restart(context.now);
+                }
+                self.enqueue(*job, context);
+            }
             // An abort respects the outcome of an earlier attempt, which another leader may have let pass.
             (Untried::Job(job), Err(error)) => {
                 let why = AbortReason::No { participant: job.work.keys[0].0, why: error.into() };
@@ -177,7 +195,7 @@ impl TransactionHost {
                 self.abort(id, *job, (None, why), context);
             }
             (Untried::Prepare { arrival, txn, ops, sent }, Ok(())) => {
-                let sent = self.queue.contend(context.now, (arrival, txn), &ops, sent);
+                let sent = self.queue.contend(context.now, (arrival, txn), &ops, *sent);
                 sent.into_iter().for_each(|sent| self.admit(sent, context));
             }
             (Untried::Prepare { txn, sent, .. }, Err(error)) => {

@@ -1,8 +1,8 @@
 //! The way of work at keyspaces to the coordinator: first its [trial](crate::member::trial), and then its
 //! turn in the window of proposals.
 //!
-//! A call takes this way itself. The steps of sagas and the work of other groups have no call, so each gets a
-//! job. A step is charged to the user who began its saga. All other such work counts as one client.
+//! A call takes this way itself. The steps of sagas and the work of other groups have no call here, so each
+//! gets a job, which is charged to the client that has caused the work.
 
 use crate::member::sharing::{Account, Client, work_of_keys};
 use crate::member::{Context, Job, Ticket};
@@ -90,11 +90,12 @@ impl TrialJob {
 
 impl Job for TrialJob {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let TrialRequest { id, trial, user } = &self.request;
+        let TrialRequest { id, trial, client, expires } = &self.request;
         let Some(clearance) = &mut self.clearance else {
-            let client = if user.is_empty() { Client::Member } else { Client::User(user.as_str().into()) };
+            let client =
+                if client.is_empty() { Client::Member } else { Client::User(client.as_str().into()) };
             cx.tasks.set_account(cx.task, Account { client, ..Account::default() });
-            self.clearance = Some(Clearance::new(cx.queue_deadline()));
+            self.clearance = Some(Clearance::new(cx.queue_deadline().min(expires.unwrap_or(Time(u64::MAX)))));
             // A job would run at once. After this it takes a turn like a call, and the window has counted the
             // work of the turns before it.
             return cx.yield_now();

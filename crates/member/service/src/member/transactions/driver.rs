@@ -252,7 +252,7 @@ fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ent
     let replication = sharing::Proposal::work_of(&command);
     let request = requests::transaction_entry(command);
     let work = work_of_keys(proposal.cost);
-    if !has_had_turn && proposal.cost >= COSTLY_MIN {
+    if !has_had_turn && proposal.may_wait() && proposal.cost >= COSTLY_MIN {
         return cx.submit_in_turn(cx.id(), request, work);
     }
     let ticket = cx.submit(request);

@@ -192,13 +192,13 @@ impl TransactionHost {
 
     fn on_message(&mut self, from: GroupId, message: Message, context: &mut Context<'_>) {
         match message {
-            Message::Commit { space, is_for_coordinator, version, message } => {
-                self.on_commit_message((from, space), is_for_coordinator, version, message, context)
+            Message::Commit { space, is_for_coordinator, version, message, client } => {
+                self.on_commit_message((from, space), is_for_coordinator, version, (message, client), context)
             }
-            Message::Forward { id, branches, route, guard, key, timeout_ms } => self.on_forward(
+            Message::Forward { id, branches, route, guard, key, timeout_ms, client } => self.on_forward(
                 (from, id),
                 (branches, route, guard),
-                key,
+                (key, client),
                 Duration::from_millis(timeout_ms),
                 context,
             ),

@@ -66,12 +66,13 @@ pub(super) enum Message {
         layout: Box<Layout>,
     },
     /// A message of two-phase commit. `version` is that of a commit, the transaction's time of arrival in a
-    /// `Prepare`, or else the sender's clock.
+    /// `Prepare`, or else the sender's clock. Only a `Prepare` names its `client`.
     Commit {
         space: KeyspaceId,
         is_for_coordinator: bool,
         version: Version,
         message: commit::Message,
+        client: String,
     },
     /// A whole transaction, for its home.
     Forward {
@@ -81,6 +82,7 @@ pub(super) enum Message {
         guard: Bytes,
         key: IdempotencyKey,
         timeout_ms: u64,
+        client: String,
     },
     Read {
         id: RequestId,
@@ -124,8 +126,8 @@ pub(super) enum Message {
 
 wire_format!(enum Message {
     1 => Layout { layout },
-    2 => Commit { space, is_for_coordinator, version, message },
-    3 => Forward { id, branches, route, guard, key, timeout_ms },
+    2 => Commit { space, is_for_coordinator, version, message, client },
+    3 => Forward { id, branches, route, guard, key, timeout_ms, client },
     4 => Read { id, part },
     5 => Answer { id, version, result },
     6 => Fetch { fetch },
@@ -180,9 +182,10 @@ pub(super) struct ReadPart {
     pub(super) branches: Branches,
     /// The query of a plain read. `branches` then has only its first key, and the answer is an encoded slice.
     pub(super) query: Option<RangeQuery>,
+    pub(super) client: String,
 }
 
-wire_format!(struct ReadPart { at, branches, query });
+wire_format!(struct ReadPart { at, branches, query, client });
 
 /// The request of a move's target for the next chunk.
 #[derive(Clone, Debug)]

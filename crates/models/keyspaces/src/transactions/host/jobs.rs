@@ -42,6 +42,7 @@ impl TransactionHost {
     ) -> Result<(), HostError> {
         let key = asked.key.clone();
         let at = asked.at;
+        let client = asked.client.clone();
         let is_order = asked.is_order();
         let timeout = asked.timeout.min(self.limits.timeout_max);
         let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
@@ -61,6 +62,7 @@ impl TransactionHost {
         });
         let owner = Owner::Client { recipient: Recipient::Client(ticket), key };
         let mut job = Job::new(context.now, owner, work, (at, timeout));
+        job.client = client;
         (job.routing.anchor, job.routing.is_page) = (anchor, is_page);
         self.enqueue(job, context);
         Ok(())
@@ -86,8 +88,10 @@ impl TransactionHost {
                     needs_two_phases: false,
                     guard: step.guard.clone(),
                 };
-                let user = step.user.clone();
-                self.try_job(Job::new(context.now, Owner::Step(step), work, (None, timeout)), user, context);
+                let client = step.user.clone();
+                let mut job = Job::new(context.now, Owner::Step(step), work, (None, timeout));
+                job.client = client;
+                self.try_job(job, context);
             }
             Next::Run(_) => self.end_step(&step, Next::Answer(None), context),
             answer => self.end_step(&step, answer, context),
@@ -396,7 +400,9 @@ impl TransactionHost {
 
         let timeout = job.deadline().since(context.now).max(REFUSAL_TIMEOUT_MIN);
         let work = job.work.conditions(context.state.registry());
-        self.enqueue(Job::new(context.now, job.owner, work, (None, timeout)), context);
+        let mut refusal = Job::new(context.now, job.owner, work, (None, timeout));
+        refusal.client = job.client;
+        self.enqueue(refusal, context);
     }
 
     fn deliver(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {

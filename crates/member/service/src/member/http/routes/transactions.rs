@@ -66,6 +66,7 @@ routes!(
             at: body.at.as_deref().map(version).transpose()?,
             key: orders::key_of(cx, body.order.as_ref())?,
             guard: cx.guard()?,
+            client: cx.client().to_string(),
         };
         let order = transaction.key.as_ref().filter(|_| transaction.is_order()).map(|key| key.id.clone());
         let stored_order = move |cx: &Context<'_, '_>| {

@@ -5,7 +5,7 @@ use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Timing;
 use crate::transactions::groups::Message as GroupMessage;
-use crate::transactions::{adds_data, admitted};
+use crate::transactions::{TrialId, adds_data, admitted};
 use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
 use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
 use synod_protocols::{NodeId, Wire};
@@ -65,6 +65,7 @@ impl TransactionHost {
         if let Message::Vote { txn, vote: Vote::No { .. } } = message {
             self.queue.end_contender(txn, from);
         }
+        let mut client = String::new();
         let version = match message {
             // Without a version, all have acknowledged the commit. One that only a recovery's report has is
             // still needed, because its participant may be recovered later and lose it.
@@ -73,11 +74,16 @@ impl TransactionHost {
             }
             Message::Prepare { txn, .. } => {
                 let job = self.processes.ticket_of(txn).and_then(|id| self.queue.running.get(&id));
+                client = job.map(|job| job.client.clone()).unwrap_or_default();
                 job.map_or(self.groups.clock.latest(), |job| job.routing.arrival)
             }
             _ => self.newest(context.state),
         };
-        self.send(group.id, GroupMessage::Commit { space, is_for_coordinator, version, message }, context);
+        self.send(
+            group.id,
+            GroupMessage::Commit { space, is_for_coordinator, version, message, client },
+            context,
+        );
         None
     }
 
@@ -86,7 +92,7 @@ impl TransactionHost {
         (group, space): (GroupId, KeyspaceId),
         is_for_coordinator: bool,
         version: Version,
-        message: Message,
+        (message, client): (Message, String),
         context: &mut Context<'_>,
     ) {
         let Some(layout) = context.state.membership().map(|it| &it.layout) else { return };
@@ -100,6 +106,7 @@ impl TransactionHost {
         let mut contender = None;
         if let Message::Decide { txn, .. } = message {
             self.queue.end_contender(txn, to);
+            self.untried.remove(&TrialId::of_prepare(txn, to));
         }
         match &mut message {
             other if !is_for_coordinator && context.state.registry().keyspace_on_log(space).is_none() => {
@@ -136,7 +143,7 @@ impl TransactionHost {
                 _ = self.maybe_send_to_group(ProcessMessage { from: to, to: from, message }, context)
             }
             (None, Some((txn, ops))) => {
-                self.try_prepare((version, txn), ops, ProcessMessage { from, to, message }, context)
+                self.try_prepare((version, txn), ops, ProcessMessage { from, to, message }, client, context)
             }
             (None, None) => self.admit(ProcessMessage { from, to, message }, context),
         }

@@ -135,7 +135,12 @@ impl TransactionHost {
         (job.routing.forwarded, job.routing.is_away) = (Some(home), true);
         job.not_before = job.deadline().min(context.now + RETRY);
         let guard = job.work.guard.clone();
-        self.send(home, Message::Forward { id: request, branches, route, guard, key, timeout_ms }, context);
+        let client = job.client.clone();
+        self.send(
+            home,
+            Message::Forward { id: request, branches, route, guard, key, timeout_ms, client },
+            context,
+        );
     }
 
     /// Returns the version that this group is expected to have after some time.
@@ -152,7 +157,7 @@ impl TransactionHost {
         &mut self,
         (from, id): (GroupId, RequestId),
         (branches, route, guard): (Branches, Route, Bytes),
-        key: IdempotencyKey,
+        (key, client): (IdempotencyKey, String),
         timeout: Duration,
         context: &mut Context<'_>,
     ) {
@@ -174,7 +179,8 @@ impl TransactionHost {
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
         let mut job = Job::new(context.now, owner, work, (None, timeout.min(self.limits.timeout_max)));
         job.routing.anchor = anchor;
-        let Some(why) = refusal else { return self.try_job(job, String::new(), context) };
+        job.client = client;
+        let Some(why) = refusal else { return self.try_job(job, context) };
         let id = self.next_ticket();
         self.abort(id, job, (None, why), context);
     }

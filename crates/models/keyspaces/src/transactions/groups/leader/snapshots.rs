@@ -91,7 +91,8 @@ impl TransactionHost {
         }
         for (group, branches) in gathering.missing.work.clone() {
             self.groups.leading.health.is_reachable(context.now, group)?;
-            let part = ReadPart { at: gathering.at, branches, query: query.cloned() };
+            let part =
+                ReadPart { at: gathering.at, branches, query: query.cloned(), client: job.client.clone() };
             self.send(group, Message::Read { id: self.request_id(id, job), part }, context);
         }
         (job.routing.gathering, job.routing.is_away) = (Some(gathering), true);
@@ -256,12 +257,13 @@ impl TransactionHost {
             _ => state.table.map().if_short(|| read_part(part, state)),
         };
         let Some((outcome, in_doubt)) = read.transpose()? else {
-            let ReadPart { at, branches, query } = part.clone();
+            let ReadPart { at, branches, query, client } = part.clone();
             let trial = Trial { branches, at: Some(at), query };
             context.out.trials.push(TrialRequest {
                 id: TrialId::of_part(sender),
                 trial,
-                user: String::new(),
+                client,
+                expires: Some(context.now + READ_WAIT),
             });
             waiting.trial = TrialState::Running;
             return Ok(None);

@@ -219,7 +219,8 @@ fn read_ranges(
 
 fn transaction(cx: &Context<'_, '_>, space: &Keyspace, ops: Vec<KeyOp>) -> Transaction {
     let timeout = cx.config.request_timeout;
-    Transaction::new(vec![Branch { participant: space.name.clone(), work: Work::Keys(ops) }], timeout)
+    let branches = vec![Branch { participant: space.name.clone(), work: Work::Keys(ops) }];
+    Transaction { client: cx.client().to_string(), ..Transaction::new(branches, timeout) }
 }
 
 /// Opens the request's session, and creates the cluster's secret if this is the first one. An eventual read
