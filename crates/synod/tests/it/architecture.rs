@@ -225,6 +225,35 @@ fn sources(folder: &Path, visit: &mut dyn FnMut(&Path, &str)) {
     }
 }
 
+/// Golden bytes cover the framing and the protocols. This covers the tags and the order of the fields in all
+/// other records and messages.
+#[test]
+fn wire_formats_change_only_on_purpose() {
+    let mut formats = BTreeSet::new();
+    sources(&root().join("crates"), &mut |path, source| {
+        let Some((package, _)) = path.to_str().and_then(|path| path.rsplit_once("/src/")) else { return };
+        let package = package.rsplit('/').next().unwrap_or_default();
+        let words = Vec::from_iter(shipped(source).flat_map(|(_, line)| line.split_whitespace())).join(" ");
+        for rest in words.split("wire_format!(").skip(1) {
+            let (definition, _) = rest.split_once(");").expect("the macro's call ends");
+            formats.insert(format!("{package}: {}\n", definition.trim().replace(", }", " }")));
+        }
+    });
+
+    let path = root().join("crates/synod/tests/it/architecture/wire-formats.txt");
+    if std::env::var_os("SYNOD_BLESS").is_some() {
+        return std::fs::write(path, String::from_iter(formats)).expect("the file is writable");
+    }
+    let frozen = std::fs::read_to_string(path).expect("the file exists");
+    let frozen = BTreeSet::from_iter(frozen.split_inclusive('\n').map(String::from));
+    let changes = String::from_iter(formats.symmetric_difference(&frozen).cloned());
+    assert!(
+        changes.is_empty(),
+        "{changes}See crates/consensus/replica/src/versions.rs for how to change a format. Then run \
+         SYNOD_BLESS=1 cargo test --workspace --test it wire_formats"
+    );
+}
+
 #[test]
 fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
     let metadata = metadata(&["--no-deps"]);
