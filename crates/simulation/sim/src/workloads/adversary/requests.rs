@@ -317,7 +317,12 @@ fn transaction(work: Vec<KeyOp>) -> Call {
 
 fn saga(steps: usize) -> Call {
     let work = json!({"ops": vec![json!({"scan": {"prefix": LARGE}}); 4]});
-    let step = |number| json!({"name": format!("s{number}"), "service": KEYSPACE, "action": work, "compensation": work, "after": []});
+    let step = |number| {
+        json!({
+            "name": format!("s{number}"), "service": KEYSPACE, "after": [],
+            "action": work, "compensation": work,
+        })
+    };
     let body = json!({"name": "scans", "steps": Vec::from_iter((0..steps).map(step))});
     http_call(&http::Request::post("/v1/sagas", &body))
 }
