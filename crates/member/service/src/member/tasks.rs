@@ -23,12 +23,8 @@ use synod_replica::{ClientError, Outcome, Reply, StateMachine};
 const POLL_WORK: Duration = Duration::from_micros(2);
 /// Charge for a step on a reader thread in advance, so that one client does not get all free threads.
 const READ_WORK: Duration = Duration::from_micros(100);
-/// Maximum time for which long steps give way to short requests after each step.
-const REST_MAX: Duration = Duration::from_millis(10);
-/// Duration from which a job's work for a long step is followed by a pause, even if this member has no other
-/// requests. Those of its peers need several runs too.
-const OVERLONG_STEP: Duration = Duration::from_millis(20);
-/// Maximum length of that pause. Below it, the pause is as long as the work.
+/// Maximum length of the pause after a long step. Below it, the pause is as long as the step, so that the
+/// host has half of the time for replication and for its connections, whose work the member cannot see.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Size from which a command's result does not wait for a turn, in bytes. Only the front end counts its
 /// memory.
@@ -57,9 +53,7 @@ pub(super) struct Tasks {
 
     run: Run,
     run_work_max: Duration,
-    /// Time until which long steps give way to short requests.
-    rests_until: Time,
-    /// End of the pause after an overlong step.
+    /// End of the pause after the last long step.
     pauses_until: Time,
 
     timers: BTreeSet<(Time, TaskId)>,
@@ -215,7 +209,6 @@ impl Tasks {
             overdrawn: None,
             run: Run::default(),
             run_work_max: config.run_work,
-            rests_until: Time::ZERO,
             pauses_until: Time::ZERO,
             timers: BTreeSet::new(),
             indexes: BTreeSet::new(),
@@ -385,10 +378,8 @@ impl Tasks {
                 if let Some(account) = &self.run.last_turn {
                     self.turns.charge(account, measured);
                     self.run.work += measured;
-                    if self.run.has_made_long_step && measured >= OVERLONG_STEP {
+                    if self.run.has_made_long_step {
                         self.long_steps.charge(account, measured);
-                        self.pauses_until = self.run.now + self.run.work + measured.min(PAUSE_MAX);
-                        self.rests_until = self.pauses_until;
                     }
                 }
             }
@@ -402,8 +393,10 @@ impl Tasks {
                 self.run.last_turn = Some(account);
                 self.run.work += work;
                 self.run.has_made_long_step = true;
-                self.rests_until = self.run.now + self.run.work + work.min(REST_MAX);
             }
+        }
+        if self.run.has_made_long_step {
+            self.pauses_until = self.run.now + self.run.work + self.run.work.min(PAUSE_MAX);
         }
     }
 
@@ -444,7 +437,7 @@ impl Tasks {
         let has_work = !self.urgent.is_empty() || !self.turns.is_empty() || !self.deferred.is_empty();
         let times = [
             (has_work || self.readers.has_turn()).then_some(Time::ZERO),
-            (!self.long_steps.is_empty()).then(|| self.next_long_step()),
+            (!self.long_steps.is_empty()).then_some(self.pauses_until),
             self.timers.first().map(|(time, _)| *time),
             self.room_waiters.deadline(),
         ];
@@ -548,18 +541,10 @@ impl Tasks {
         {
             return Some((id, Turn::Short(account)));
         }
-        // A long step would delay the responses of this run.
-        let earliest = if self.run.work.is_zero() { self.next_long_step() } else { self.rests_until };
-        if self.run.has_made_long_step || self.run.now < earliest {
+        if self.run.has_made_long_step || self.run.now < self.pauses_until {
             return None;
         }
         self.long_steps.pop().map(|(account, id)| (id, Turn::Long(account)))
-    }
-
-    /// A command passes the host's thread several times, and must not meet a long step each time. So while
-    /// there are commands, long steps leave half of the time free.
-    fn next_long_step(&self) -> Time {
-        if self.window.is_idle() { self.pauses_until } else { self.rests_until }
     }
 
     /// Tells a call that its command was never proposed.
@@ -652,5 +637,15 @@ mod tests {
         assert!(tasks.next_turn().is_none());
         tasks.begin_run(Time::ZERO + work * 5 / 2);
         assert!(tasks.next_turn().is_some());
+    }
+
+    #[test]
+    fn long_steps_leave_half_of_the_time_even_if_the_member_has_nothing_else_to_do() {
+        let work = Duration::from_millis(30);
+        let mut tasks = Tasks::default();
+        let mut call = TaskState::default();
+        tasks.charge(&mut call, Turn::Long(Account::default()), work);
+        assert!(tasks.long_step(&mut call).is_pending());
+        assert_eq!(tasks.deadline(), Some(Time::ZERO + 2 * work));
     }
 }

@@ -154,10 +154,6 @@ impl Window {
         oldest
     }
 
-    pub(in crate::member) fn is_idle(&self) -> bool {
-        self.proposed.is_empty()
-    }
-
     /// Frees the room of a command. `was_in_log` is false if the replica has refused it.
     pub(in crate::member) fn on_reply(&mut self, ticket: Ticket, was_in_log: bool) {
         let Some(proposed) = self.proposed.remove(&ticket) else { return };
@@ -210,7 +206,7 @@ mod tests {
             window.begin_run(Time::ZERO);
             assert_eq!(std::iter::from_fn(|| window.pop(Time::ZERO)).count(), granted);
         }
-        assert!(window.is_idle());
+        assert!(window.proposed.is_empty());
     }
 
     /// Passes commands through the log in `millis`. Returns the new size of the window, in commands.
