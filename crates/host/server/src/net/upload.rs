@@ -108,6 +108,8 @@ impl Upload {
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).at(Limit::Memory.name())
         })?;
         self.memory = reserved.in_transfer();
+        // A buffer that doubles would take up to twice the reservation, and leave as much garbage.
+        self.received.reserve(announced.map_or(0, |_| bytes - self.received.len()));
         self.is_reserved = true;
         Ok(())
     }

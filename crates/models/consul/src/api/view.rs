@@ -153,12 +153,12 @@ impl View {
             }
             (Form::Raw, Some(Item::Entry(entry))) => return Reply::text(200, entry.value.clone()),
             (Form::List | Form::Entries | Form::Renewed, _) => {
-                return list(items.iter().map(|item| self.record(item).1));
+                return list_between("", items.iter().map(|item| self.record(item).1), "", items);
             }
             (Form::True, _) => true.into(),
             (Form::Txn, _) => {
                 let results = items.iter().map(|item| Value::from_iter([self.record(item)]));
-                return list_between(r#"{"Results":"#, results, r#","Errors":null}"#);
+                return list_between(r#"{"Results":"#, results, r#","Errors":null}"#, items);
             }
             (Form::Keys, _) => items.iter().copied().filter_map(key).collect(),
             (Form::SessionId, Some(Item::Session(session))) => json!({"ID": session.id.to_string()}),
@@ -248,11 +248,14 @@ impl View {
 
 /// Writes a list without holding all of its documents in memory.
 fn list(documents: impl Iterator<Item = Value>) -> Reply {
-    list_between("", documents, "")
+    list_between("", documents, "", &[])
 }
 
-fn list_between(before: &str, documents: impl Iterator<Item = Value>, after: &str) -> Reply {
-    let mut body = Vec::from(before);
+/// The size of the `items` decides the first capacity, because a buffer that doubles would leave as much
+/// garbage as it holds.
+fn list_between(before: &str, documents: impl Iterator<Item = Value>, after: &str, items: &[&Item]) -> Reply {
+    let mut body = Vec::with_capacity(items.iter().map(|item| item.bytes()).sum::<usize>() / 2 * 3);
+    body.extend_from_slice(before.as_bytes());
     body.push(b'[');
     for (position, document) in documents.enumerate() {
         body.extend((position > 0).then_some(b','));

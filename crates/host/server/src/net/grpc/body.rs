@@ -59,6 +59,8 @@ impl Body {
         client: &Arc<ClientConnection>,
         bytes: usize,
     ) -> Body {
+        // The gateway's reservation ends with its client, which may be long before this call has a turn.
+        let resource = if bounds.is_gateway { Resource::Requests } else { Resource::Backlog };
         Body {
             stream,
             bounds,
@@ -67,7 +69,7 @@ impl Body {
             unreleased: 0,
             has_ended: false,
             incomplete_since: None,
-            memory: client.memory.charge(Resource::Backlog, bytes),
+            memory: client.memory.charge(resource, bytes),
             reserved: None,
             reserved_len: 0,
             waiting: Waiting { client: Arc::clone(client), is_counted: false },
@@ -99,6 +101,8 @@ impl Body {
             if self.data().is_empty() {
                 self.piece = data;
             } else {
+                // A buffer that doubles would take up to twice the counted memory, and leave as much garbage.
+                self.joined.reserve(self.counted_len().saturating_sub(self.joined.len()));
                 self.joined.extend_from_slice(&mem::take(&mut self.piece));
                 self.joined.extend_from_slice(&data);
             }
@@ -168,6 +172,16 @@ impl Body {
     /// True if the data needs room. Small messages, such as renewals, never wait.
     pub(super) fn is_large(&self) -> bool {
         self.data().len() > SMALL_MESSAGE_BYTES_MAX && !self.bounds.is_gateway
+    }
+
+    /// Returns the size of the current message if its memory is reserved, and otherwise 0.
+    fn counted_len(&self) -> usize {
+        match self.data().first_chunk::<PREFIX_BYTES>() {
+            Some(&[_, length @ ..]) if self.bounds.is_gateway => {
+                PREFIX_BYTES + u32::from_be_bytes(length) as usize
+            }
+            _ => self.reserved_len,
+        }
     }
 
     /// True if the current message has a reservation, which includes the room to decompress it.

@@ -80,8 +80,9 @@ fn remove_unknown(value: &mut Value, form: &MessageDescriptor) {
 /// # Errors
 /// `Internal`, if the message is not a response of this method.
 pub(crate) fn response(message: Bytes, method: &MethodDescriptor) -> Result<String, Refusal> {
+    // Large responses are mostly values in base64.
+    let mut json = serde_json::Serializer::new(Vec::with_capacity(message.len() / 2 * 3));
     let message = DynamicMessage::decode(method.output(), message).map_err(|error| internal(&error))?;
-    let mut json = serde_json::Serializer::new(Vec::new());
     message.serialize_with_options(&mut json, &FORM).map_err(|error| internal(&error))?;
     String::from_utf8(json.into_inner()).map_err(|error| internal(&error))
 }
