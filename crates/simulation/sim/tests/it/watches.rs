@@ -28,3 +28,10 @@ fn watchers_end_with_a_process_whose_start_was_never_synced() {
         synod_sim::run(&text.parse().expect("a script"), &mut NoTrace).expect("the protocol is known");
     assert!(outcome.passed() && outcome.counts.watched > 0, "{outcome}");
 }
+
+#[test]
+fn a_run_does_not_end_while_its_watchers_have_only_skipped_the_last_write() {
+    let script = include_str!("compacted_at_the_end.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+}

@@ -28,6 +28,8 @@ const WATCHES_MAX: usize = 4;
 pub(super) struct Watcher {
     /// Next revision for the watcher of all keys, on any stream.
     resumes_at: i64,
+    /// Revision of the last change that it has received. A compaction advances only `resumes_at`.
+    received: i64,
     watches: BTreeMap<i64, Watch>,
     last_id: i64,
     /// Changes of the fragments so far.
@@ -45,7 +47,13 @@ struct Watch {
 
 impl Default for Watcher {
     fn default() -> Watcher {
-        Watcher { resumes_at: 2, watches: BTreeMap::new(), last_id: FIRST, fragments: Vec::new() }
+        Watcher {
+            resumes_at: 2,
+            received: 1,
+            watches: BTreeMap::new(),
+            last_id: FIRST,
+            fragments: Vec::new(),
+        }
     }
 }
 
@@ -55,7 +63,8 @@ impl Etcd {
         if !self.is_busy(caller) {
             let Some(index) = cluster.any_member(0, rng) else { return };
             let watcher = &mut self.watchers[usize::from(client)];
-            *watcher = Watcher { resumes_at: watcher.resumes_at, ..Watcher::default() };
+            *watcher =
+                Watcher { resumes_at: watcher.resumes_at, received: watcher.received, ..Watcher::default() };
             self.open_watch(cluster, (index, caller), root());
         } else if let Some(index) = self.idle_at(cluster, caller) {
             let revision = revisions_of(cluster, index).0;
@@ -103,7 +112,7 @@ impl Etcd {
     /// Gives the first watcher another turn after the load, unless some watcher has every acknowledged write.
     /// The checker cannot decide a history without that.
     pub(super) fn finish_watching(&mut self, cluster: &mut Cluster<'_>) -> Option<String> {
-        let missing = self.watchers.iter().map(|watcher| watcher.resumes_at).max();
+        let missing = self.watchers.iter().map(|watcher| watcher.received + 1).max();
         let missing = missing.filter(|next| *next <= self.acknowledged)?;
         let rng = &mut Rng::new(self.rng.next());
         self.act_as_watcher(cluster, 0, rng);
@@ -146,6 +155,7 @@ impl Etcd {
             let next = response.events.last().map_or(response.compact_revision, |last| revision_of(last) + 1);
             cluster.run.counts.watched += if is_compacted { 0 } else { next.abs_diff(watcher.resumes_at) };
             watcher.resumes_at = next;
+            watcher.received = if is_compacted { watcher.received } else { next - 1 };
         }
         if is_compacted {
             cluster.run.reach(situations::WATCH_COMPACTED);
