@@ -25,6 +25,9 @@ use tokio::task::{coop, yield_now};
 
 /// Time after which the other work of the thread runs.
 const SLICE: Duration = Duration::from_millis(1);
+/// Maximum length of a slice after long other work. Below it, the slice is half as long as that work, so that
+/// connections are served beside heavy replication.
+const SLICE_MAX: Duration = Duration::from_millis(20);
 
 /// The executor of one thread.
 pub(crate) struct Executor {
@@ -126,16 +129,24 @@ async fn run(tasks: Rc<Tasks>, mut woken: UnboundedReceiver<TaskId>) {
     let mut queue = FairQueue::default();
     while let Some(id) = woken.recv().await {
         enqueue(&tasks, &mut queue, id);
-        while run_slice(&tasks, &mut queue, &mut woken) {
+        let mut slice = SLICE;
+        while run_slice(&tasks, &mut queue, &mut woken, slice) {
+            let yielded = clock::now();
             yield_now().await;
+            slice = (clock::now().since(yielded) / 2).clamp(SLICE, SLICE_MAX);
         }
     }
 }
 
 /// Polls tasks while there are any. Returns true if the slice has ended before.
-fn run_slice(tasks: &Tasks, queue: &mut FairQueue, woken: &mut UnboundedReceiver<TaskId>) -> bool {
+fn run_slice(
+    tasks: &Tasks,
+    queue: &mut FairQueue,
+    woken: &mut UnboundedReceiver<TaskId>,
+    slice: Duration,
+) -> bool {
     let mut now = clock::now();
-    let end = now + SLICE;
+    let end = now + slice;
     // Tokio's budget ends a poll that would read a socket forever. Without it, no socket is ready.
     while now < end && coop::has_budget_remaining() {
         while let Ok(id) = woken.try_recv() {

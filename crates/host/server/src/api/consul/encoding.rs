@@ -1,25 +1,16 @@
 //! Encoding of results. Large ones are encoded on another thread, so that they delay no other connection.
 
-use crate::net::Account;
+use crate::net::{Account, convert_elsewhere};
 use std::sync::Arc;
 use synod_consul::api::{Reply, View, is_large};
 use synod_consul::{Item, Response};
 use synod_service::member::Limit;
 use synod_service::member::consul::SharedAnswer;
 use synod_service::member::sharing::Resource;
-use tokio::sync::{Mutex, Semaphore};
-use tokio::task::spawn_blocking;
+use tokio::sync::Mutex;
 
 /// Maximum number of views whose replies an answer keeps. Further ones are encoded for each call.
 const VIEWS_MAX: usize = 4;
-/// Size from which results are encoded one at a time, in bytes.
-const HUGE_BYTES: usize = 4 << 20;
-
-/// Permits for encoding large results, for all threads. An encoding continues when its client disconnects,
-/// and then counts for no client.
-static LARGE: Semaphore = Semaphore::const_new(4);
-/// The same for huge results, so that the others do not wait for them.
-static HUGE: Semaphore = Semaphore::const_new(1);
 
 type Encodings = Arc<Mutex<Vec<(View, Reply)>>>;
 
@@ -60,11 +51,6 @@ async fn run(is_large: bool, bytes: usize, encode: impl FnOnce() -> Reply + Send
     if !is_large {
         return encode();
     }
-    let permits = if bytes < HUGE_BYTES { &LARGE } else { &HUGE };
-    let permit = permits.acquire().await.expect("nobody closes it");
-    let encoding = spawn_blocking(move || {
-        let _permit = permit;
-        encode()
-    });
-    encoding.await.unwrap_or(Reply::text(500, "This member is stopping: a change may have taken effect"))
+    let stopping = || Reply::text(500, "This member is stopping: a change may have taken effect");
+    convert_elsewhere(bytes, encode).await.unwrap_or_else(stopping)
 }

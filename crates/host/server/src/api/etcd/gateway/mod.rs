@@ -4,7 +4,6 @@
 //! limits and errors are therefore those of gRPC. A new gRPC call needs only a line in `routes.rs`.
 
 mod call;
-mod convert;
 mod range;
 pub(crate) mod routes;
 pub(crate) mod schema;
@@ -12,7 +11,7 @@ pub(crate) mod schema;
 use crate::handle::Handle;
 use crate::net::grpc::add_reason;
 use crate::net::http1::{ApiError, Content, body_bytes_max, respond, text};
-use crate::net::{Caller, ClientConnection, Upload, out_of_memory};
+use crate::net::{Caller, ClientConnection, Upload, convert_elsewhere, out_of_memory};
 use axum::body::Body;
 use call::Responses;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
@@ -27,6 +26,8 @@ use tokio::sync::mpsc;
 /// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is
 /// reached.
 const LINES_MAX: usize = 16;
+/// Maximum size of a message that is converted on the connection's own thread, in bytes.
+const AT_ONCE_BYTES: usize = 256 << 10;
 
 /// Responds to a request below `/v3`.
 pub(crate) async fn answer(handle: &Handle, caller: &Caller, request: Request<Body>) -> Response<Content> {
@@ -65,7 +66,7 @@ async fn forward(
     let body = upload.finish().await.map_err(unreadable)?;
 
     let values_max = handle.config().json_values_max;
-    let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
+    let requests = convert(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(handle, caller, &streamed, &head.headers, requests).await?;
         return range::join(handle, responses, method, &caller.connection).await;
@@ -75,8 +76,19 @@ async fn forward(
         return Ok(stream(handle, responses, method, &caller.connection).await);
     }
     let message = responses.next().await?.unwrap_or_default();
-    let json = convert::run(message.len(), move || schema::response(message, method)).await?;
+    let json = convert(message.len(), move || schema::response(message, method)).await?;
     Ok(respond(StatusCode::OK, "application/json", json))
+}
+
+/// Runs the conversion of a message with this size in bytes.
+async fn convert<T: Send + 'static>(
+    bytes: usize,
+    convert: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Refusal> {
+    if bytes <= AT_ONCE_BYTES {
+        return convert();
+    }
+    convert_elsewhere(bytes, convert).await.unwrap_or(Err(Refusal::STOPPED))
 }
 
 /// Converts the error of a body.
@@ -142,7 +154,7 @@ async fn next_line(
     method: &'static prost_reflect::MethodDescriptor,
 ) -> Result<Option<String>, Refusal> {
     let Some(message) = responses.next().await? else { return Ok(None) };
-    convert::run(message.len(), move || {
+    convert(message.len(), move || {
         let result = schema::response(message, method)?;
         Ok(Some(format!("{{\"result\":{result}}}\n")))
     })

@@ -79,5 +79,5 @@ async fn to_piece(
 }
 
 async fn to_json(part: RangeResponse, range: &'static MethodDescriptor) -> Result<String, Refusal> {
-    convert::run(part.encoded_len(), move || schema::response(part.encode_to_vec().into(), range)).await
+    convert(part.encoded_len(), move || schema::response(part.encode_to_vec().into(), range)).await
 }
