@@ -82,6 +82,7 @@ pub struct Ledger {
 }
 
 const RESOURCES: usize = 5;
+const MEMORY: [Resource; 4] = [Resource::Backlog, Resource::Requests, Resource::Responses, Resource::Streams];
 
 type Amounts = [u64; RESOURCES];
 
@@ -93,6 +94,8 @@ struct Connection {
     has_made_request: bool,
     /// Positions of its holders, from the widest.
     path: [usize; 3],
+    /// True while these are still the holders from before its last login, because the new ones have no room.
+    awaits_move: bool,
     held: Amounts,
     /// Number of requests in progress and open streams.
     requests: u32,
@@ -156,6 +159,7 @@ impl Ledger {
             is_trusted: false,
             has_made_request: false,
             path: self.holders.enter(self.needs_logins, Client::Address(host), host),
+            awaits_move: false,
             held: Amounts::default(),
             requests: 0,
             transfers: 0,
@@ -194,7 +198,8 @@ impl Ledger {
         }
     }
 
-    /// Moves a connection, with all that it holds, to a user whose login was verified.
+    /// Moves a connection, with all that it holds, to a user whose login was verified. That waits until the
+    /// user has room, because new connections could otherwise bring it any amount of the strangers' memory.
     pub fn log_in(&mut self, id: ConnectionId, user: &Arc<str>) {
         self.identify(id, |connection| connection.user = Some(Arc::clone(user)));
     }
@@ -213,7 +218,7 @@ impl Ledger {
 
     /// True if a connection needs a login, and has none.
     pub fn is_stranger(&self, id: ConnectionId) -> bool {
-        self.connections.get(&id).is_some_and(Connection::is_stranger)
+        self.connections.get(&id).is_some_and(|it| self.needs_logins && !it.is_admitted())
     }
 
     /// Returns the account that pays for the work of a connection's front end.
@@ -237,6 +242,7 @@ impl Ledger {
     /// True if a connection may take `bytes` more. Otherwise it should ask again soon, because that may have
     /// [closed](Ledger::take_closed) others.
     pub fn has_room(&mut self, now: Time, id: ConnectionId, resource: Resource, bytes: u64) -> bool {
+        self.retry_move(id);
         let Some(waiter) = self.waiter(id, resource, bytes, 4) else { return true };
         let smallest = &mut self.waiters[resource as usize];
         *smallest = Some(smallest.map_or(waiter, |other| other.min(waiter)));
@@ -246,7 +252,7 @@ impl Ledger {
             if now.since(mem::replace(&mut self.search_at, now + SEARCH_INTERVAL)) > PATIENCE / 4 {
                 return false;
             }
-            for resource in [Resource::Backlog, Resource::Requests, Resource::Responses, Resource::Streams] {
+            for resource in MEMORY {
                 if let Some(waiter) = self.waiters[resource as usize].take() {
                     self.close_stalled(now, resource, waiter);
                 }
@@ -269,6 +275,7 @@ impl Ledger {
     /// Stops counting an amount that was added.
     pub fn subtract(&mut self, id: ConnectionId, resource: Resource, amount: u64) {
         self.update(id, resource, |held| *held -= amount);
+        self.retry_move(id);
     }
 }
 
@@ -451,11 +458,28 @@ impl Ledger {
         }
     }
 
+    fn retry_move(&mut self, id: ConnectionId) {
+        if self.connections.get(&id).is_some_and(|connection| connection.awaits_move) {
+            self.identify(id, |_| {});
+        }
+    }
+
     fn identify(&mut self, id: ConnectionId, change: impl FnOnce(&mut Connection)) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         change(connection);
-        let is_stranger = self.needs_logins && connection.user.is_none() && !connection.is_trusted;
+        let is_stranger = self.needs_logins && !connection.is_admitted();
         let path = self.holders.enter(is_stranger, connection.client(), connection.host);
+        let fits = |resource: Resource| {
+            let capacity = resource.budget(self.memory);
+            let own = connection.held[resource as usize];
+            let levels = path.map(|at| self.holders.nodes[at].held[resource as usize]);
+            own <= ALLOWANCE_BYTES || has_room(capacity, &levels, own.min(capacity / 3))
+        };
+        connection.awaits_move = !is_stranger && path != connection.path && !MEMORY.into_iter().all(fits);
+        if connection.awaits_move {
+            return self.holders.leave(path);
+        }
+
         let before = mem::replace(&mut connection.path, path);
         for (from, to) in before.into_iter().zip(path) {
             for (resource, amount) in connection.held.into_iter().enumerate() {
@@ -476,12 +500,17 @@ impl Connection {
         self.held[Resource::Connections as usize] > 0
     }
 
+    fn is_admitted(&self) -> bool {
+        self.user.is_some() || self.is_trusted
+    }
+
+    /// True if it uses the strangers' share.
     fn is_stranger(&self) -> bool {
         self.path[0] == STRANGERS
     }
 
     fn is_newcomer(&self) -> bool {
-        self.is_stranger() || !self.has_made_request
+        self.is_stranger() && !self.is_admitted() || !self.has_made_request
     }
 
     fn lag_at(&self, now: Time) -> Duration {

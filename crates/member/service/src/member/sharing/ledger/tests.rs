@@ -231,3 +231,25 @@ fn memory_counts_after_its_connection_has_closed_and_then_nothing_is_left() {
     member.ledger.subtract(id, Requests, MIB);
     assert!(member.ledger.connections.is_empty() && member.ledger.holders.positions.is_empty());
 }
+
+#[test]
+fn new_connections_cannot_bring_a_user_more_than_its_share() {
+    let member = &mut Member::new(1_000);
+    let upload_and_log_in = |_| {
+        let id = member.connect(1);
+        member.ledger.has_room(member.now, id, Requests, MIB).then(|| {
+            member.ledger.add(id, Requests, MIB);
+            member.ledger.log_in(id, &"greedy".into());
+            id
+        })
+    };
+    let greedy = Vec::from_iter((0..100).map_while(upload_and_log_in));
+    assert!(greedy.len() < 24, "{}", greedy.len());
+    let modest = member.log_in("greedy", 2);
+    assert!(member.ledger.has_room(member.now, modest, Requests, MIB));
+
+    let last = greedy[greedy.len() - 1];
+    assert!(!member.ledger.is_stranger(last) && member.ledger.account(last).share == Share::Stranger);
+    member.ledger.subtract(last, Requests, MIB);
+    assert_eq!(member.ledger.account(last).share, Share::Ordinary);
+}
