@@ -25,7 +25,7 @@ const POLL_WORK: Duration = Duration::from_micros(2);
 const READ_WORK: Duration = Duration::from_micros(100);
 /// Maximum length of the pause after a long step. Below it, the pause is as long as the step, so that the
 /// host has half of the time for replication and for its connections, whose work the member cannot see.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Size from which a command's result does not wait for a turn, in bytes. Only the front end counts its
 /// memory.
 const LARGE_RESULT_BYTES: usize = 16 << 10;
@@ -78,6 +78,8 @@ struct Run {
     /// Work of calls.
     work: Duration,
     has_made_long_step: bool,
+    /// True if the work of that step will be done once more.
+    is_long_step_repeated: bool,
     reader_turns: usize,
     /// Account of the last turn. It pays for the jobs that its call has woken.
     last_turn: Option<Account>,
@@ -389,6 +391,7 @@ impl Tasks {
                 self.run.last_turn = Some(account);
             }
             Turn::Long(account) => {
+                let work = if self.run.is_long_step_repeated { work + measured } else { work };
                 self.long_steps.charge(&account, work);
                 self.run.last_turn = Some(account);
                 self.run.work += work;
@@ -499,6 +502,11 @@ impl Tasks {
 
     pub(super) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
         task.long_step.poll(&mut self.long_steps, &task.account, task.id, self.run.now)
+    }
+
+    /// Counts the current long step twice, so that its repetition does not fill the pause after it.
+    pub(super) fn repeat_long_step(&mut self) {
+        self.run.is_long_step_repeated = true;
     }
 
     pub(super) fn reader_turn(&mut self, task: &mut TaskState) -> Poll<()> {
@@ -647,5 +655,10 @@ mod tests {
         tasks.charge(&mut call, Turn::Long(Account::default()), work);
         assert!(tasks.long_step(&mut call).is_pending());
         assert_eq!(tasks.deadline(), Some(Time::ZERO + 2 * work));
+
+        tasks.begin_run(Time::ZERO);
+        tasks.repeat_long_step();
+        tasks.charge(&mut call, Turn::Long(Account::default()), work);
+        assert_eq!(tasks.deadline(), Some(Time::ZERO + 4 * work));
     }
 }

@@ -99,6 +99,11 @@ impl Context<'_> {
                 continue;
             }
 
+            // The execution takes as long again.
+            if step > 0 && ended.is_some() {
+                self.tasks.repeat_long_step();
+            }
+
             // The other members may not know the runs that the earlier steps have passed.
             let earlier = mem::take(&mut self.task.failed_trials).saturating_sub(1) * long.entries;
             let work = work_of_keys(earlier + ended.as_ref().map_or(long.entries, |(_, reads)| reads.cost()));
