@@ -9,6 +9,9 @@ use std::thread::available_parallelism;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
+/// Memory that a response needs for its conversion to JSON, as a multiple of its size: the decoded message,
+/// and its text.
+pub(crate) const JSON_COPIES: usize = 2;
 /// Size from which conversions run one at a time, so that the others do not wait for them, in bytes.
 const HUGE_BYTES: usize = 4 << 20;
 /// Maximum number of other conversions at a time. They get at most half of the cores.

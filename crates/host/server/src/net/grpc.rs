@@ -18,6 +18,7 @@ pub(crate) use requests::{Requests, StreamedCall};
 use super::authority::Corrected;
 use super::call_counts::CountedCall;
 use super::connections::{ClientConnection, InProgress};
+use super::conversion::JSON_COPIES;
 use super::memory::{CALL_BYTES, Charge, PIECE_BYTES, out_of_memory};
 use super::origin;
 use body::{Body, Next};
@@ -54,9 +55,6 @@ const HEADER_OVERHEAD_BYTES: usize = 32;
 /// Allowance for encoding overhead, in bytes: a message that exceeds the request limit by more is not read.
 /// As in etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
-/// Memory that the JSON API needs to convert a response, as a multiple of its size: the message, and its
-/// text.
-pub(crate) const JSON_COPIES: usize = 2;
 /// Size below which a response needs no room, in bytes. It takes the place of its request.
 const SMALL_RESPONSE_BYTES: usize = 256;
 

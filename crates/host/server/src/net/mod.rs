@@ -21,7 +21,7 @@ mod upload;
 
 pub(crate) use caller::Caller;
 pub(crate) use connections::{Admitted, ClientConnection, Clients};
-pub(crate) use conversion::convert_elsewhere;
+pub(crate) use conversion::{JSON_COPIES, convert_elsewhere};
 pub(crate) use counter::Counter;
 pub(crate) use executor::Executor;
 pub(crate) use memory::{Account, CALL_BYTES, Charge, PIECE_BYTES, ROOM_PAUSE, out_of_memory};

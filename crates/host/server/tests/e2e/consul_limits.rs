@@ -1,10 +1,12 @@
 //! The options that limit Consul's API, which members may set differently.
 
-use crate::client::exchange;
+use crate::client::{exchange, page};
 use crate::common::*;
 use crate::consul::{address, await_blocked, open_ports, surely};
 use crate::limit_options::refusals;
 use serde_json::{Value, json};
+use std::io::Write;
+use std::net::TcpStream;
 use synod_server::Config;
 
 /// Starts a member with the lowest limits, and one with the highest.
@@ -108,6 +110,28 @@ fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_largest_records
         assert_eq!(waiting.join().expect("an answer"), "1");
     });
     assert_eq!(surely(low, "DELETE", &key, none).json(), true);
+}
+
+#[test]
+fn a_transaction_waits_until_there_is_memory_for_its_json() {
+    let cluster = Cluster::with(1, |config| {
+        open_ports(config);
+        (config.memory, config.response_timeout, config.request_timeout) = (256 << 20, TIMEOUT, CALL);
+    });
+    let config = &cluster.configs[0];
+    surely(config, "PUT", "kv/large", &text(500_000));
+    let txn = Value::from([vec![op("get", "large"); 15], vec![op("set", "k")]].concat());
+
+    let mut frozen = TcpStream::connect(address(config)).expect("the port is open");
+    let body = txn.to_string();
+    write!(frozen, "PUT /v1/txn HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("sent");
+    frozen.peek(&mut [0]).expect("the response begins");
+
+    // The result alone would fit beside that response.
+    assert!(surely(config, "PUT", "txn", &txn).text.len() > 10_000_000);
+    until("the frozen connection has given way", || {
+        page(config.client_address(), "/diagnosis").filter(|(_, text)| text.contains("responses (`memory`)"))
+    });
 }
 
 #[test]

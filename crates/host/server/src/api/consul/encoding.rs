@@ -1,6 +1,6 @@
 //! Encoding of results. Large ones are encoded on another thread, so that they delay no other connection.
 
-use crate::net::{Account, convert_elsewhere};
+use crate::net::{Account, JSON_COPIES, convert_elsewhere};
 use std::sync::Arc;
 use synod_consul::api::{Reply, View, is_large};
 use synod_consul::{Item, Response};
@@ -22,7 +22,7 @@ pub(super) async fn render(view: View, result: Response, memory: &Account) -> Re
         let why = "The change was made, but its result was dropped: this client has too many unread ones";
         return Reply::text(500, why).at(Limit::Memory.name());
     }
-    let _charge = memory.charge(Resource::Responses, bytes);
+    let _charge = memory.charge(Resource::Responses, (1 + JSON_COPIES) * bytes);
     run(is_large, bytes, move || view.reply(&result)).await
 }
 

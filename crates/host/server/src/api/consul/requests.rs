@@ -6,7 +6,7 @@ use crate::config::Config;
 use crate::handle::{Call, Handle};
 use crate::net::grpc::SEQUENCER;
 use crate::net::http1::{self, ApiError, Content, LimitReached};
-use crate::net::{Caller, Upload};
+use crate::net::{Caller, JSON_COPIES, Upload};
 use axum::body::Body;
 use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -112,6 +112,9 @@ async fn submit(
         Err(reply) => return admit().await.and(Err(reply)),
     };
 
+    if matches!(rendering, Rendering::View(_)) {
+        caller.copies = JSON_COPIES;
+    }
     let is_write = matches!(operation, Operation::Write(_));
     let request = consul::Request::Http { route, target: rest.to_owned(), operation };
     let resolver = matches!(rendering, Rendering::Dns(_)).then(|| Box::new(caller.clone()));

@@ -2,8 +2,8 @@
 
 use crate::api::etcd;
 use crate::handle::Handle;
-use crate::net::grpc::{HEADER_READ_FACTOR, JSON_COPIES, SEQUENCER};
-use crate::net::{Caller, Charge};
+use crate::net::grpc::{HEADER_READ_FACTOR, SEQUENCER};
+use crate::net::{Caller, Charge, JSON_COPIES};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
