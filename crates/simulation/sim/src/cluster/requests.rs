@@ -1,6 +1,6 @@
 //! Client requests, and the liveness probe.
 
-use super::clients::{Ask, Ending, Machine, What, Who};
+use super::clients::{Ask, Ending, Machine, Operation, What, Who};
 use super::member::{Owner, SUBMITTED_FROM};
 use super::node::{Membership, Node, REQUEST_ELECTIONS};
 use super::{Cluster, identity, operator, situations};
@@ -22,7 +22,7 @@ pub(super) struct Progress {
     pub(super) from: u64,
     /// End of the interval in which a write must succeed, in virtual nanoseconds.
     pub(super) due: u64,
-    /// Operation number of the current probe.
+    /// Operation number of the last probe.
     probe: Option<u32>,
     /// Number of probes so far.
     tries: u64,
@@ -130,21 +130,28 @@ impl Cluster<'_> {
     }
 
     pub(super) fn on_operation_output(&mut self, number: u32, output: Output) {
-        let ending = match output {
-            _ if !self.clients.is_open(number) => return,
+        let result = match output {
             Output::Part(_) => return,
-            Output::End(result) => {
-                let result = etcd_result(result);
-                if result.as_ref().is_err_and(|refusal| refusal.message == Refusal::NO_SPACE.message) {
-                    let what = self.clients.operations[number as usize].what;
-                    self.on_refused_for_space(matches!(what, What::Put | What::Cas));
-                }
-                self.clients.judge(number, result)
-            }
-            Output::Lost => Ending::Unknown("connection lost"),
+            Output::End(result) => Some(etcd_result(result)),
+            Output::Lost => None,
         };
+        // A probe counts even after the next one has begun, because a busy cluster may need its whole request
+        // timeout.
+        let Operation { who, what, .. } = self.clients.operations[number as usize];
+        if matches!((who, &result), (Who::Probe, Some(Ok(_)))) && self.run.now <= self.progress.due {
+            self.progress.shown = self.progress.shown.or(Some(self.committed()));
+        }
+        if !self.clients.is_open(number) {
+            return;
+        }
+
+        if matches!(&result, Some(Err(refusal)) if refusal.message == Refusal::NO_SPACE.message) {
+            self.on_refused_for_space(matches!(what, What::Put | What::Cas));
+        }
+        let ending =
+            result.map_or(Ending::Unknown("connection lost"), |result| self.clients.judge(number, result));
         self.end_operation(number, ending);
-        if let Who::Client(client) = self.clients.operations[number as usize].who {
+        if let Who::Client(client) = who {
             self.client_is_free(client, number);
         }
     }
@@ -171,13 +178,6 @@ impl Cluster<'_> {
             Ending::Fail(why) => self.show_operation(number, "fail", Some((None, Some(why)))),
             Ending::Unknown(why) => self.show_operation(number, "unknown", Some((None, Some(why)))),
         }
-        if self.progress.probe == Some(number) {
-            self.progress.probe = None;
-            let ok = matches!(ending, Ending::Ok(_));
-            if ok && self.run.now <= self.progress.due {
-                self.progress.shown = Some(self.committed());
-            }
-        }
     }
 
     pub(super) fn client_is_free(&mut self, client: u16, operation: u32) {
@@ -191,11 +191,9 @@ impl Cluster<'_> {
         if self.progress.shown.is_some() || self.run.now > self.progress.due {
             return;
         }
-        if let Some(open) = self.progress.probe {
-            // The previous member does not answer; another one may.
-            if self.clients.is_open(open) {
-                self.end_operation(open, Ending::Unknown("no answer"));
-            }
+        // If the previous member does not answer, another one may.
+        if let Some(open) = self.progress.probe.filter(|probe| self.clients.is_open(*probe)) {
+            self.end_operation(open, Ending::Unknown("no answer"));
         }
         self.progress.tries += 1;
         let nodes = self.run.script.nodes;

@@ -51,6 +51,13 @@ fn a_swarm_with_slow_disks_has_the_bandwidth_for_the_clients_of_an_api() {
 }
 
 #[test]
+fn a_write_that_takes_most_of_the_request_timeout_shows_progress() {
+    let script = include_str!("busy_on_slow_disks.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+}
+
+#[test]
 fn the_backlog_of_an_outage_does_not_delay_the_recovery_of_multi_paxos_on_slow_disks() {
     let script = include_str!("backlog_on_slow_disks.synod").parse().expect("a script");
     let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
