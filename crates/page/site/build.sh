@@ -11,8 +11,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-# The site's size when compressed. Visitors download it before they see anything.
-bytes_max=3000000
+# The site's size when compressed. Visitors see the first picture at once, but a click waits for the download.
+bytes_max=3600000
 profile=${1:-wasm}
 target=wasm32-unknown-unknown
 site=target/site
