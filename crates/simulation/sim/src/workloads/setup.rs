@@ -39,6 +39,15 @@ pub(crate) fn prepare(
 ) -> bool {
     let Some(state) = cluster.state_of(group) else { return false };
     let Some(request) = next_request(state, name, model, counters) else { return true };
+
+    // The counters' range may have moved since they were written.
+    let has_counter = |other| {
+        let space = state.registry().keyspace(name)?;
+        cluster.state_of(other)?.keyspaces().value(space.id, counters[0].as_bytes()).ok()?
+    };
+    if group == 0 && (1..joined(cluster)).any(|other| has_counter(other).is_some()) {
+        return true;
+    }
     request.send_to_leader(cluster, group);
     false
 }

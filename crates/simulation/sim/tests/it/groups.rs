@@ -60,6 +60,11 @@ fn a_recovery_revokes_a_commit_that_lacked_a_quorum_and_was_aborted_in_another_g
 }
 
 #[test]
+fn clients_begin_although_their_keys_have_moved_to_another_group_before() {
+    passes(&include_str!("moved_before_the_load.synod").parse().expect("a script"));
+}
+
+#[test]
 fn the_failure_of_a_group_does_not_harm_the_clients_of_the_others() {
     // In a thorough run every kind occurs once, half of them with two groups.
     either(8..10, 4..12).for_each(|seed| passes(&Outage::script(seed, PROTOCOLS)));
