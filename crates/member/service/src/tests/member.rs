@@ -394,7 +394,7 @@ impl Host {
             self.run();
         }
         let answer = |(TaskId(id), output)| match output {
-            Output::Part(Response::Consul(consul::Response::Read(answer, ..))) => (id, answer),
+            Output::End(Ok(Response::Consul(consul::Response::Read(answer, ..)))) => (id, answer),
             other => panic!("{other:?}"),
         };
         self.out.outputs.drain(..).map(answer).collect()

@@ -1,4 +1,5 @@
 //! Encoding of results. Large ones are encoded on another thread, so that they delay no other connection.
+//! They count as unread meanwhile, because the member could otherwise read them faster than they are encoded.
 
 use crate::net::{Account, JSON_COPIES, convert_elsewhere};
 use std::sync::Arc;
@@ -22,12 +23,11 @@ pub(super) async fn render(view: View, result: Response, memory: &Account) -> Re
         let why = "The change was made, but its result was dropped: this client has too many unread ones";
         return Reply::text(500, why).at(Limit::Memory.name());
     }
-    let _charge = memory.charge(Resource::Responses, (1 + JSON_COPIES) * bytes);
-    run(is_large, bytes, move || view.reply(&result)).await
+    run(is_large, bytes, memory, move || view.reply(&result)).await
 }
 
 /// Encodes an answer once for all calls with the same view.
-pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>) -> Reply {
+pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>, memory: &Account) -> Reply {
     let encodings = answer.encodings.get_or_init(|| Box::new(Encodings::default()));
     let encodings: &Encodings = encodings.downcast_ref().expect("only this function sets them");
     let mut encodings = Arc::clone(encodings).lock_owned().await;
@@ -44,13 +44,19 @@ pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>) -> Repl
         }
         reply
     };
-    run(is_large, bytes, encode).await
+    run(is_large, bytes, memory, encode).await
 }
 
-async fn run(is_large: bool, bytes: usize, encode: impl FnOnce() -> Reply + Send + 'static) -> Reply {
+async fn run(
+    is_large: bool,
+    bytes: usize,
+    memory: &Account,
+    encode: impl FnOnce() -> Reply + Send + 'static,
+) -> Reply {
     if !is_large {
         return encode();
     }
+    let _charge = memory.charge(Resource::Responses, (1 + JSON_COPIES) * bytes);
     let stopping = || Reply::text(500, "This member is stopping: a change may have taken effect");
     convert_elsewhere(bytes, encode).await.unwrap_or_else(stopping)
 }

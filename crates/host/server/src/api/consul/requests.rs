@@ -129,7 +129,6 @@ async fn submit(
 }
 
 impl Submitted {
-    /// Keeps the call open until its result is encoded, because the member counts its memory until then.
     async fn finish(self, caller: &Caller) -> http::Response<Content> {
         let result = match self.call.next().await {
             Output::Part(result) | Output::End(Ok(result)) => result.into_consul(),
@@ -139,7 +138,7 @@ impl Submitted {
         };
         response(match (result, self.rendering) {
             (Response::Read(result, freshness, readable), Rendering::View(view)) => {
-                let reply = render_shared(view.limited_to(readable), result).await;
+                let reply = render_shared(view.limited_to(readable), result, &caller.connection.memory).await;
                 return with_freshness(response(reply), freshness);
             }
             (Response::Written(result), Rendering::View(view)) => {

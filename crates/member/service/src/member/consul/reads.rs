@@ -32,8 +32,6 @@ enum Stage {
     CatchingUp(Retry),
     Reading,
     Blocked(WaiterId),
-    /// The front end has a large result.
-    Encoding,
 }
 
 impl ReadCall {
@@ -103,12 +101,12 @@ impl Call for ReadCall {
                         Some(waiter) => Stage::Blocked(waiter),
                         None => return respond(Response::TooManyQueries),
                     },
-                    Some(answer) if answer.is_large => {
-                        self.local.leave(cx);
-                        cx.send(member::Response::Consul(response(cx, &self.read.query, answer)));
-                        Stage::Encoding
+                    Some(answer) => {
+                        if cx.task.held > 0 {
+                            cx.reserve(cx.task.held);
+                        }
+                        return respond(response(cx, &self.read.query, answer));
                     }
-                    Some(answer) => return respond(response(cx, &self.read.query, answer)),
                 },
                 Stage::Blocked(waiter) => {
                     if cx.services.consul.waiters.contains(waiter) {
@@ -118,10 +116,6 @@ impl Call for ReadCall {
                     self.is_last = cx.now >= deadline;
                     let needs_barrier = self.is_last || cx.services.consul.leader_lost_at.is_some();
                     if needs_barrier { Stage::CatchingUp(Retry::default()) } else { Stage::Reading }
-                }
-                Stage::Encoding => {
-                    ready!(cx.credit());
-                    return respond(Response::Done);
                 }
             };
         }

@@ -189,7 +189,6 @@ pub(super) fn is_success(output: &Output) -> bool {
         Response::Etcd(response) => matches!(response, etcd::Response::Message(..)),
         Response::Consul(consul::Response::Read(answer, ..)) => answer.result.is_ok(),
         Response::Consul(consul::Response::Written(result)) => result.is_ok(),
-        Response::Consul(response) => matches!(response, consul::Response::Done),
         Response::Http(response) => matches!(response, member::http::Response::Success(_)),
         Response::ZooKeeper(zookeeper::Response::Closed(why)) => synod_zookeeper::service::is_ordinary(why),
         _ => false,
