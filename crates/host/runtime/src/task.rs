@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, Location, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinError, JoinHandle};
 
@@ -64,7 +66,42 @@ pub fn spawn_connection(future: impl Future<Output = ()> + 'static) -> JoinHandl
 /// # Panics
 /// If the work panics.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+    join(tokio::task::spawn_blocking(work)).await
+}
+
+/// A few threads for one kind of work that needs much memory.
+///
+/// The allocator keeps freed memory for each thread, and [`run_blocking`] would use all of its threads in
+/// turn.
+#[derive(Debug)]
+pub struct Pool {
+    turns: Semaphore,
+    threads: Runtime,
+}
+
+impl Pool {
+    /// Creates a pool that starts up to this many threads when it needs them.
+    pub fn new(name: &str, threads: usize) -> Pool {
+        let runtime = Builder::new_current_thread().thread_name(name).max_blocking_threads(threads).build();
+        Pool { turns: Semaphore::new(threads), threads: runtime.expect("it opens no files") }
+    }
+
+    /// Waits for a free thread, and runs the work there. It can be cancelled only before that.
+    ///
+    /// # Panics
+    /// If the work panics.
+    pub async fn run<T: Send + 'static>(&'static self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = self.turns.acquire().await.expect("nobody closes it");
+        let task = self.threads.spawn_blocking(move || {
+            let _turn = turn;
+            work()
+        });
+        join(task).await
+    }
+}
+
+async fn join<T>(task: JoinHandle<T>) -> T {
+    match task.await.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => resume_unwind(panic),
         // The runtime is shutting down, and drops the caller too.

@@ -1,12 +1,14 @@
 //! The way from an effect in progress back to the member, and to the client of its call.
 
 use super::runner::Runner;
+use super::settings::readers_max;
 use crate::net::grpc::Disconnected;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use synod_protocols::log::Ticket;
-use synod_runtime::task::{run_blocking, spawn_local};
+use synod_runtime::task::{Pool, spawn_local};
 use synod_service::member::{EffectTicket, Input, Output, ReadStep, Response, TaskId};
 use tokio::sync::{Notify, watch};
 
@@ -83,9 +85,8 @@ impl Completer {
 
     /// Executes a read on another thread. It always runs to its end.
     pub(crate) fn spawn_read(self, step: ReadStep) {
-        spawn_local(
-            async move { self.sink.runner.tell(Input::Completed(run_blocking(|| step.run()).await)) },
-        );
+        static READERS: LazyLock<Pool> = LazyLock::new(|| Pool::new("synod-reader", readers_max()));
+        spawn_local(async move { self.sink.runner.tell(Input::Completed(READERS.run(|| step.run()).await)) });
     }
 
     pub(crate) fn sink(&self) -> Sink {

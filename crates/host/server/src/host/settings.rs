@@ -30,8 +30,7 @@ pub(super) fn of_member(
             // Anybody can cause hashes, so they get few cores. With two, a retry need not wait for its
             // own abandoned attempt.
             hashes_max: std::thread::available_parallelism().map_or(2, |cores| (cores.get() / 2).clamp(2, 4)),
-            // With two, one read that waits for the disk does not stop all others.
-            readers_max: std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)),
+            readers_max: readers_max(),
             ..Default::default()
         },
         learners_max: config.learners_max,
@@ -70,6 +69,11 @@ pub(super) fn of_member(
             salt,
         },
     }
+}
+
+/// Returns the number of reader threads. With two, one read that waits for the disk does not stop all others.
+pub(super) fn readers_max() -> usize {
+    std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2))
 }
 
 fn of_etcd(config: &Settings<Config>) -> ServiceConfig {

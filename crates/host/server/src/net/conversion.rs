@@ -1,13 +1,11 @@
 //! Large conversions to and from JSON. They run on other threads, so that they delay no other connection.
 //!
 //! A conversion continues when its client disconnects, and then counts for no client. Parsed JSON may also
-//! need more than ten times the memory of its text, and the allocator keeps some of that for each thread. So
-//! only a few run at a time.
+//! need more than ten times the memory of its text. So only a few run at a time.
 
 use std::sync::LazyLock;
 use std::thread::available_parallelism;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
+use synod_runtime::task::Pool;
 
 /// Memory that a response needs for its conversion to JSON, as a multiple of its size: the decoded message,
 /// and its text.
@@ -17,29 +15,25 @@ const HUGE_BYTES: usize = 4 << 20;
 /// Maximum number of other conversions at a time. They get at most half of the cores.
 const LARGE_MAX: usize = 4;
 
-static HUGE: Semaphore = Semaphore::const_new(1);
-static LARGE: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(available_parallelism().map_or(1, |cores| cores.get() / 2).clamp(1, LARGE_MAX))
+static HUGE: LazyLock<Pool> = LazyLock::new(|| Pool::new("synod-huge-json", 1));
+static LARGE: LazyLock<Pool> = LazyLock::new(|| {
+    Pool::new("synod-json", available_parallelism().map_or(1, |cores| cores.get() / 2).clamp(1, LARGE_MAX))
 });
 
-/// Converts about this many bytes on another thread. Returns `None` if the member is stopping.
+/// Converts about this many bytes on another thread.
 pub(crate) async fn convert_elsewhere<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    let permits = if bytes < HUGE_BYTES { &*LARGE } else { &HUGE };
-    let permit = permits.acquire().await.expect("nobody closes it");
-    let converting = spawn_blocking(move || {
-        let _permit = permit;
-        convert()
-    });
-    converting.await.ok()
+) -> T {
+    let pool = if bytes < HUGE_BYTES { &LARGE } else { &HUGE };
+    pool.run(convert).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures_util::future::join_all;
+    use std::collections::HashSet;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
@@ -55,11 +49,12 @@ mod tests {
                 most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 std::thread::sleep(Duration::from_millis(5));
                 running.fetch_sub(1, Ordering::SeqCst);
+                std::thread::current().id()
             })
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let results = runtime.block_on(join_all(conversions));
-        assert!(results.iter().all(Option::is_some));
+        let threads = HashSet::<_>::from_iter(runtime.block_on(join_all(conversions)));
+        assert!(threads.len() <= LARGE_MAX);
         assert!((1..=LARGE_MAX).contains(&most.load(Ordering::SeqCst)));
     }
 }

@@ -57,6 +57,5 @@ async fn run(
         return encode();
     }
     let _charge = memory.charge(Resource::Responses, (1 + JSON_COPIES) * bytes);
-    let stopping = || Reply::text(500, "This member is stopping: a change may have taken effect");
-    convert_elsewhere(bytes, encode).await.unwrap_or_else(stopping)
+    convert_elsewhere(bytes, encode).await
 }

@@ -88,7 +88,7 @@ async fn convert<T: Send + 'static>(
     if bytes <= AT_ONCE_BYTES {
         return convert();
     }
-    convert_elsewhere(bytes, convert).await.unwrap_or(Err(Refusal::STOPPED))
+    convert_elsewhere(bytes, convert).await
 }
 
 /// Converts the error of a body.
