@@ -17,6 +17,8 @@ from pathlib import Path
 HERE = Path(__file__).parent
 BANKS = ("north", "south")
 MEMBERS = ("n1", "n2", "n3")
+# Ports are reserved in blocks of this size, by listeners that stay open until this process ends.
+BLOCK, RESERVED = 20, []
 
 
 def find_package():
@@ -44,16 +46,17 @@ def find_synod():
     return str(HERE.resolve().parents[1] / "target/debug/synod")
 
 
-def free_ports(count):
-    """Returns free ports below those of outgoing connections, so that a restarted process finds its own."""
-    ports = set()
-    while len(ports) < count:
-        with (
-            contextlib.suppress(OSError),
-            socket.create_server(("127.0.0.1", 10_000 + secrets.randbelow(9_000))) as free,
-        ):
-            ports.add(free.getsockname()[1])
-    return list(ports)
+def free_ports():
+    """Yields free ports below those of outgoing connections, so that a restarted process finds its own.
+
+    A listener on the first port of a block reserves the block, even while the other ports are not in use."""
+    for first in range(10_000, 20_000, BLOCK):
+        with contextlib.suppress(OSError):
+            RESERVED.append(socket.create_server(("127.0.0.1", first)))
+            for port in range(first + 1, first + BLOCK):
+                socket.create_server(("127.0.0.1", port)).close()
+                yield port
+    sys.exit("All ports from 10000 to 20000 are in use. Stop a program that uses them.")
 
 
 class System(contextlib.AbstractContextManager):
@@ -61,7 +64,7 @@ class System(contextlib.AbstractContextManager):
         """`accounts` has the first balances of each bank."""
         self.synod, self.folder = find_synod(), Path(tempfile.mkdtemp(prefix="synod-bank-"))
         self.accounts, self.commands, self.processes = accounts, {}, {}
-        self.ports = dict(zip(BANKS + MEMBERS + tuple(f"{name}-peers" for name in MEMBERS), free_ports(8)))
+        self.ports = dict(zip(BANKS + MEMBERS + tuple(f"{name}-peers" for name in MEMBERS), free_ports()))
         self.endpoints, token = [self.address(name) for name in MEMBERS], secrets.token_hex(16)
         self.env = os.environ | {
             "BANK_TOKEN": token,

@@ -11,12 +11,13 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 
 # Default limit of a wait. It is long enough for a debug build on a busy machine.
 TIMEOUT_S = 180
-# These are below the ports of outgoing connections, so that a restarted member finds its own still free.
-PORTS = iter(random.sample(range(11_000, 20_000), 9_000))
+# Ports are reserved in blocks of this size, as in `examples/bank`, so that scripts can run side by side.
+BLOCK = 20
 
 # By default, these signals would end Python without running its `atexit` functions.
 for ending in (signal.SIGTERM, signal.SIGHUP):
@@ -62,11 +63,27 @@ def run(*command, fails=False, timeout=900, **options):
     return done.stderr if fails else done.stdout
 
 
-def free_port():
-    for port in PORTS:
-        with contextlib.suppress(OSError), socket.create_server(('127.0.0.1', port)):
-            return port
+def reserve_ports():
+    """Yields free ports below those of outgoing connections, so that a restarted member finds its own.
+
+    A listener on the first port of a block reserves the block, until this generator is dropped."""
+    with contextlib.ExitStack() as listeners:
+        for first in random.sample(range(11_000, 20_000, BLOCK), 9_000 // BLOCK):
+            with contextlib.suppress(OSError):
+                listeners.enter_context(socket.create_server(('127.0.0.1', first)))
+                for port in range(first + 1, first + BLOCK):
+                    socket.create_server(('127.0.0.1', port)).close()
+                    yield port
     raise RuntimeError('All ports are used up.')
+
+
+PORTS, PORTS_LOCK = reserve_ports(), threading.Lock()
+
+
+def free_port():
+    """Returns a port that no other script gets, even while nothing listens on it."""
+    with PORTS_LOCK:
+        return next(PORTS)
 
 
 class Process:

@@ -32,6 +32,22 @@ fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
     assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
 }
 
+#[test]
+fn scripts_that_run_side_by_side_never_get_the_same_port() {
+    require_python_with(&["httpcore2"]);
+    // Each generator stands for a script whose processes do not listen yet.
+    let program = "
+import itertools, system
+from harness.processes import reserve_ports
+scripts = [new() for new in 30 * [system.free_ports, reserve_ports]]
+ports = [port for script in scripts for port in itertools.islice(script, 25)]
+assert len(set(ports)) == len(ports) == 1500";
+    let mut python = clients::python();
+    python.args(["-c", program]).current_dir(example("")).env("PYTHONPATH", example("../../tests"));
+    let output = python.output().expect("python3 runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
 /// A process that is killed when it is dropped.
 struct Service(Child);
 
