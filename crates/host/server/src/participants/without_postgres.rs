@@ -3,6 +3,7 @@
 //! Databases cannot be registered. One that another member has registered counts as unreachable: its
 //! transactions stay open until a member with the feature leads. Refusing them could contradict the database.
 
+use std::time::Duration;
 use synod_postgres::{Damage, InDoubt};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{CannotResolve, Decision, HeuristicDecision, Message, TxnId};
@@ -36,7 +37,12 @@ impl Postgres {
         Err(MISSING)
     }
 
-    pub(crate) async fn handle(&self, _from: NodeId, _message: Message) -> Vec<Message> {
+    pub(crate) async fn handle(
+        &self,
+        _from: NodeId,
+        _message: Message,
+        _time_left: Duration,
+    ) -> Vec<Message> {
         Vec::new()
     }
 
