@@ -31,6 +31,11 @@ impl Window {
         }
     }
 
+    /// True if acknowledging `index` would remove a message.
+    pub fn awaits(&self, index: Index) -> bool {
+        self.in_flight.front().is_some_and(|(last, _)| *last <= index)
+    }
+
     /// True if all messages are acknowledged.
     pub fn is_empty(&self) -> bool {
         self.in_flight.is_empty()

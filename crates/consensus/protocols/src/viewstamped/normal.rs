@@ -156,8 +156,9 @@ impl Viewstamped {
                 if peer.next != from || !peer.waits_for_host(&limits, self.log.first_in_memory()) {
                     continue;
                 }
-                if peer.sending == Sending::State {
+                if peer.sending != Sending::Pipeline {
                     self.send_state(i, entries.to_vec().into(), out);
+                    self.send_state_in_memory(i, out);
                 } else if self.is_primary() {
                     self.send_prepare(i, entries.to_vec().into(), out);
                     self.replicate(i, out);
@@ -171,12 +172,17 @@ impl Viewstamped {
         Suffix { after, after_view, entries }
     }
 
-    /// Creates a message with this replica's log of its view. Only a primary knows the view's first entry.
-    pub(super) fn new_state(&self, after: OpNumber, entries: Entries) -> NewState {
-        let start = match &self.status {
+    /// Last entry of the view's initial log. Only a primary knows it; 0 at other replicas.
+    pub(super) fn view_start(&self) -> OpNumber {
+        match &self.status {
             Status::Primary(primary) => primary.start,
             Status::Backup | Status::ViewChange => Index::ZERO,
-        };
+        }
+    }
+
+    /// Creates a message with this replica's log of its view.
+    pub(super) fn new_state(&self, after: OpNumber, entries: Entries) -> NewState {
+        let start = self.view_start();
         let view = self.views.view;
         let commit = self.log.committed();
         let round = self.round();

@@ -37,6 +37,8 @@ pub(super) enum Sending {
     Waiting,
     /// The peer has requested state, and gets one NewState from `next` on.
     State,
+    /// The peer lacks the view's initial log, and gets it in as many NewStates as its window allows.
+    InitialLog,
     /// The peer has the log up to `next`. Prepares are sent without waiting for answers.
     Pipeline,
 }
@@ -93,15 +95,15 @@ impl Progress {
         let can_take = match self.sending {
             Sending::Waiting => false,
             Sending::State => true,
-            Sending::Pipeline => self.window.takes_a_message(limits),
+            Sending::InitialLog | Sending::Pipeline => self.window.takes_a_message(limits),
         };
         can_take && self.next < first_in_memory
     }
 
-    /// Number of bytes worth reading back for the peer. A GetState is answered with one message.
+    /// Number of bytes worth reading back for the peer.
     pub(super) fn read_ahead(&self, limits: &LogLimits) -> usize {
         match self.sending {
-            Sending::Pipeline => self.window.read_ahead(limits),
+            Sending::InitialLog | Sending::Pipeline => self.window.read_ahead(limits),
             Sending::State | Sending::Waiting => limits.message_bytes_max,
         }
     }

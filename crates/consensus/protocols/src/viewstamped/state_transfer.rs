@@ -3,6 +3,10 @@
 //! Two kinds of replicas request state: a backup that lacks entries of its view's log, and the primary of a
 //! new view that lacks entries of the best log in the DoViewChanges. Neither removes entries before the new
 //! ones have arrived, and neither is normal in the view before its log is complete.
+//!
+//! A backup cannot send PrepareOk before it has the view's initial log, which may be long. So that it catches
+//! up as fast as a normal one, the primary sends a window of NewStates. The backup answers each with the next
+//! GetState, which makes room in the window. Any other GetState means that a message was lost.
 
 use super::configuration::Epochs;
 use super::message::{Message, NewState, Suffix};
@@ -34,6 +38,8 @@ pub(super) struct StateRequest {
     pub(super) at: Time,
     /// Position after which it requests entries, and the view of the entry there.
     pub(super) hint: (OpNumber, ViewNumber),
+    /// True if it acknowledges a part of the view's initial log, so that the next part is not sent again.
+    pub(super) acknowledges: bool,
 }
 
 /// Requesting replica.
@@ -61,7 +67,7 @@ impl Viewstamped {
         if self.state_asked.is_some_and(|asked| self.now < asked.at + self.config.timing.heartbeat) {
             return;
         }
-        self.state_asked = Some(StateRequest { at: self.now, hint });
+        self.state_asked = Some(StateRequest { at: self.now, hint, acknowledges: false });
         let (op, op_view) = hint;
         let round = if self.has_forgotten() { 0 } else { round };
         let request = Message::GetState { view, op, op_view, round };
@@ -108,7 +114,7 @@ impl Viewstamped {
                     return; // The primary itself must have the view's initial log.
                 }
                 if op < start {
-                    return self.ask_for_state(from, (after, after_view), round, out);
+                    return self.acknowledge_part(from, (after, after_view), round, out);
                 }
                 let ends = self.ending().is_some() && self.log.last() == start;
                 let first = self.log.epoch_at(start);
@@ -121,8 +127,27 @@ impl Viewstamped {
                 let end = Suffix { after, after_view, entries: Entries::default() };
                 self.follow(end, commit, round, true, out);
             }
-            Taken::Gap(hint) => self.ask_for_state(from, hint, round, out),
+            Taken::Gap(hint) => {
+                // A part was lost or overtaken. The primary learns of that if the request is repeated.
+                self.state_asked.take_if(|asked| asked.acknowledges);
+                self.ask_for_state(from, hint, round, out);
+            }
             Taken::Impossible => self.ignored += 1,
+        }
+    }
+
+    /// Requests more of the view's initial log, after the part that ends at `end`.
+    fn acknowledge_part(
+        &mut self,
+        primary: NodeId,
+        end: (OpNumber, ViewNumber),
+        round: u64,
+        out: &mut Effects<Self>,
+    ) {
+        let is_expected = self.state_asked.is_none();
+        self.ask_for_state(primary, end, round, out);
+        if let Some(asked) = &mut self.state_asked {
+            asked.acknowledges |= is_expected;
         }
     }
 
@@ -322,19 +347,43 @@ impl Viewstamped {
             return out.send_early(from, Message::Checkpoint { view, op: self.log.base() });
         }
         let (agree, _) = self.log.last_not_above(op, op_view);
-        self.progress[i].rewind(agree.next(), Sending::State);
-        if agree.next() >= self.log.first_in_memory() {
-            let entries = self.log.batch(agree.next(), self.config.limits.message_bytes_max);
-            self.send_state(i, entries, out);
+        let start = self.view_start();
+        let peer = &mut self.progress[i];
+        if agree >= start {
+            peer.rewind(agree.next(), Sending::State);
+        } else if op < start && self.log.epoch_at(op) == Some(op_view) && peer.window.awaits(op) {
+            peer.window.acknowledge(op);
+            peer.next = peer.next.max(op.next());
+        } else {
+            peer.rewind(agree.next(), Sending::InitialLog);
+        }
+        self.send_state_in_memory(i, out);
+    }
+
+    /// Sends the state that a peer has requested, as far as it is in memory and the window allows.
+    pub(super) fn send_state_in_memory(&mut self, i: usize, out: &mut Effects<Self>) {
+        let limits = self.config.limits;
+        while let peer = &self.progress[i]
+            && matches!(peer.sending, Sending::State | Sending::InitialLog)
+            && peer.next >= self.log.first_in_memory()
+            && peer.window.takes_a_message(&limits)
+        {
+            self.send_state(i, self.log.batch(peer.next, limits.message_bytes_max), out);
         }
     }
 
-    /// Answers a GetState once.
+    /// Sends one NewState. Once the peer can become normal with it, nothing follows before its answer.
     pub(super) fn send_state(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
         let after = self.progress[i].next.previous();
+        let cost = entries.cost();
         let state = self.new_state(after, entries);
+        let last = state.suffix.last();
         let peer = &mut self.progress[i];
-        peer.rewind(state.suffix.last().next(), Sending::Waiting);
+        if last < state.start {
+            peer.sent(last, cost);
+        } else {
+            (peer.next, peer.sending) = (last.next(), Sending::Waiting);
+        }
         peer.commit_sent = self.log.committed();
         // Early: a primary's log for the same reason as Prepare. Another replica's log was durable before its
         // DoViewChange was sent, and has not changed since.

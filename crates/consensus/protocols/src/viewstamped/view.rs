@@ -103,7 +103,7 @@ impl ReplicatedLog for Viewstamped {
             for peer in &self.progress {
                 let how = match peer.sending {
                     Sending::Waiting => "waiting for its answer",
-                    Sending::State => "owed state",
+                    Sending::State | Sending::InitialLog => "owed state",
                     Sending::Pipeline => "pipelining",
                 };
                 let id = peer.id;
@@ -199,7 +199,8 @@ impl Viewstamped {
         }
         self.loopback.digest(now, &self.config.timing, digest);
         let heartbeat = self.config.timing.heartbeat.as_nanos() as u64;
-        self.state_asked.map(|asked| (ago(asked.at).min(heartbeat), asked.hint)).hash(digest);
+        let request = self.state_asked;
+        request.map(|asked| (ago(asked.at).min(heartbeat), asked.hint, asked.acknowledges)).hash(digest);
         (&self.campaign, self.commit_asked).hash(digest);
         (self.replayed, self.recovery.target, self.recovery.asked.map(ago)).hash(digest);
         if let Some(mut transfer) = self.transfer {
