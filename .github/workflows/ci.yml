@@ -25,10 +25,10 @@ jobs:
     timeout-minutes: 60
     # .ci/run installs packages from Debian. A test of full disks mounts a small file system.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
         with: { key: "${{ matrix.steps }}" }
@@ -41,7 +41,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - name: Use the version that Cargo.toml declares
         run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
       - uses: Swatinem/rust-cache@v2
@@ -51,6 +51,6 @@ jobs:
     runs-on: macos-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --locked

@@ -25,10 +25,10 @@ jobs:
     timeout-minutes: 350
     # The jobs install packages from Debian, and create namespaces and small file systems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: Swatinem/rust-cache@v2
         with: { cache-on-failure: true }

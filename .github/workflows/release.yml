@@ -21,7 +21,7 @@ jobs:
       image: ${{ steps.names.outputs.image }}
       version: ${{ steps.names.outputs.version }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - uses: azure/setup-helm@v4
       - name: Pack the chart and the wheel
         id: names
@@ -49,7 +49,7 @@ jobs:
     env:
       TARGET: ${{ matrix.target }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup target add "$TARGET"
       # A release is built from the sources alone, so that its provenance does not depend on a cache.
       - uses: Swatinem/rust-cache@v2
@@ -78,7 +78,7 @@ jobs:
     env:
       ARCHITECTURE: ${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - name: Build the image, and its variant that replaces etcd
         run: |
           docker build -f deploy/Containerfile -t "synod:$ARCHITECTURE" .
@@ -130,7 +130,7 @@ jobs:
     timeout-minutes: 15
     permissions: { contents: write, packages: write, id-token: write, attestations: write }
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - uses: azure/setup-helm@v4
       - uses: actions/download-artifact@v4
         with: { pattern: dist-*, merge-multiple: true, path: target/dist }

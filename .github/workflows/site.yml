@@ -21,12 +21,12 @@ jobs:
       name: github-pages
       url: ${{ steps.deployment.outputs.page_url }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup toolchain install stable --profile minimal --target wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      - run: bash crates/page/site/build.sh
+      - run: source tests/harness/node-tools && bash crates/page/site/build.sh
       - uses: actions/upload-pages-artifact@v4
         with:
           path: target/site

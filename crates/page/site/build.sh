@@ -2,7 +2,7 @@
 # Builds the static site in target/site: the page, and the simulator and checker as a WebAssembly module.
 # The manual goes into its directory `manual`, and needs Python 3. `docs/tools/mdbook` installs mdBook for it.
 # Needs Rust from rustup with its target wasm32-unknown-unknown, or with Debian's packages rustc-web and
-# rust-web-src. Also needs openssl, and Node.js for a first picture that does not wait for the simulator.
+# rust-web-src. Also needs openssl, and Node.js 26 for a first picture that does not wait for the simulator.
 # SYNOD_SOURCE is the address of the source code; by default that of the repository on GitHub that builds it.
 #
 # Usage: crates/page/site/build.sh [PROFILE]
@@ -33,7 +33,7 @@ if [ ! -d "$(rustc --print target-libdir --target $target)" ]; then
     exit 1
   fi
   export PATH="$PATH:$tools" RUSTC_BOOTSTRAP=1 RUSTC=/usr/bin/rustc
-  std=(-Zbuild-std=std,panic_abort -Zbuild-std-features=optimize_for_size)
+  std=(--ignore-rust-version -Zbuild-std=std,panic_abort -Zbuild-std-features=optimize_for_size)
 fi
 cargo build --profile "$profile" --target $target --package synod-site ${std[@]+"${std[@]}"}
 

@@ -64,9 +64,9 @@ pub fn authority_validity(
     authorities.sort_by_key(|it| validity(it).end);
 
     let is_needed = |(at, authority): &(usize, &TbsCertificate)| {
-        let is_issuer = chain.iter().any(|it| it.issuer == authority.subject);
+        let is_issuer = chain.iter().any(|it| it.issuer() == authority.subject());
         (is_issuer || validity(authority).end > now)
-            && authorities[at + 1..].iter().all(|later| later.subject != authority.subject)
+            && authorities[at + 1..].iter().all(|later| later.subject() != authority.subject())
     };
     let first = authorities.iter().enumerate().find(is_needed).map(|(_, authority)| authority);
     first.or(authorities.last()).map(validity)
@@ -76,11 +76,11 @@ pub fn authority_validity(
 fn parse(path: &Path) -> Vec<TbsCertificate> {
     let certificates = certificates(path).unwrap_or_default();
     let parsed = certificates.iter().filter_map(|it| Certificate::from_der(it).ok());
-    parsed.map(|it| it.tbs_certificate).collect()
+    parsed.map(|it| it.tbs_certificate().clone()).collect()
 }
 
 fn validity(certificate: &TbsCertificate) -> Range<Duration> {
-    certificate.validity.not_before.to_unix_duration()..certificate.validity.not_after.to_unix_duration()
+    certificate.validity().not_before.to_unix_duration()..certificate.validity().not_after.to_unix_duration()
 }
 
 /// Reads a private key.
@@ -118,7 +118,7 @@ pub(crate) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationL
         Ok(mut lists) if !lists.is_empty() => {
             // Only the first list of each issuer is used, so it must be the newest. On a tie, the last.
             lists.sort_by_cached_key(|list| {
-                CertificateList::from_der(list)
+                <CertificateList>::from_der(list)
                     .ok()
                     .map(|list| list.tbs_cert_list.this_update.to_unix_duration())
             });

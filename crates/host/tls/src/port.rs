@@ -144,11 +144,11 @@ fn verifier(security: &Security) -> Result<Option<Arc<dyn ClientCertVerifier>>, 
 /// True if a list of the certificate's issuer has its serial number.
 fn is_revoked(certificate: &CertificateDer<'_>, lists: &[CertificateRevocationListDer<'_>]) -> bool {
     let Ok(parsed) = x509_cert::Certificate::from_der(certificate) else { return false };
-    let lists = lists.iter().filter_map(|list| Some(CertificateList::from_der(list).ok()?.tbs_cert_list));
+    let lists = lists.iter().filter_map(|list| Some(<CertificateList>::from_der(list).ok()?.tbs_cert_list));
     lists
-        .filter(|list| list.issuer == parsed.tbs_certificate.issuer)
+        .filter(|list| list.issuer == *parsed.tbs_certificate().issuer())
         .flat_map(|list| list.revoked_certificates.unwrap_or_default())
-        .any(|revoked| revoked.serial_number == parsed.tbs_certificate.serial_number)
+        .any(|revoked| revoked.serial_number == *parsed.tbs_certificate().serial_number())
 }
 
 /// Accepts the certificates that `inner` accepts, and as in etcd, those of the authorities themselves: some
@@ -212,7 +212,7 @@ impl AllowedNames {
 /// Returns the common names in a certificate's subject, of which there should be one.
 pub(crate) fn common_names(certificate: &CertificateDer<'_>) -> Vec<Vec<u8>> {
     let Ok(parsed) = x509_cert::Certificate::from_der(certificate.as_ref()) else { return Vec::new() };
-    let parts = parsed.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let parts = parsed.tbs_certificate().subject().iter();
     parts.filter(|part| part.oid == COMMON_NAME).map(|part| part.value.value().to_vec()).collect()
 }
 

@@ -20,9 +20,11 @@ const KEYWORDS: [(&str, &str); 9] = [
 
 pub(crate) fn format(name: &Name) -> Option<String> {
     let part = |part: &RelativeDistinguishedName| {
-        Some(part.0.iter().map(attribute).collect::<Option<Vec<_>>>()?.join("+"))
+        Some(part.iter().map(attribute).collect::<Option<Vec<_>>>()?.join("+"))
     };
-    Some(name.0.iter().rev().map(part).collect::<Option<Vec<_>>>()?.join(","))
+    let mut parts = name.iter_rdn().map(part).collect::<Option<Vec<_>>>()?;
+    parts.reverse();
+    Some(parts.join(","))
 }
 
 fn attribute(AttributeTypeAndValue { oid, value }: &AttributeTypeAndValue) -> Option<String> {

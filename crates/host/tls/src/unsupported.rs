@@ -37,11 +37,11 @@ pub fn explain(error: &Error) -> String {
 }
 
 pub(crate) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
-    Certificate::from_der(certificate).is_ok_and(|parsed| parsed.tbs_certificate.version == Version::V1)
+    Certificate::from_der(certificate).is_ok_and(|parsed| parsed.tbs_certificate().version() == Version::V1)
 }
 
 pub(crate) fn has_p521_key(certificate: &CertificateDer<'_>) -> bool {
     let Ok(parsed) = Certificate::from_der(certificate) else { return false };
-    let curve = parsed.tbs_certificate.subject_public_key_info.algorithm.parameters;
+    let curve = parsed.tbs_certificate().subject_public_key_info().algorithm.parameters.as_ref();
     curve.is_some_and(|curve| curve.decode_as() == Ok(SECP521R1))
 }
