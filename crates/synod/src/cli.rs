@@ -98,7 +98,7 @@ pub enum Command {
     #[command(after_help = get::EXAMPLE)]
     Get(get::Get),
     /// Delete a key, or all keys with a prefix
-    #[command(alias = "del", after_help = delete::EXAMPLE)]
+    #[command(after_help = delete::EXAMPLE)]
     Delete(delete::Delete),
     /// Watch a key, or all keys with a prefix, for changes
     #[command(after_help = watch::EXAMPLE)]

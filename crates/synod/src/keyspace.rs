@@ -28,7 +28,6 @@ pub enum KeyspaceCommand {
     /// List the keyspaces
     List(Cluster),
     /// Delete a keyspace
-    #[command(alias = "drop")]
     Delete(KeyspaceDelete),
 }
 
@@ -38,7 +37,7 @@ pub struct KeyspaceCreate {
     /// Name of the keyspace
     pub name: String,
     /// Consistency level, which cannot be changed later
-    #[arg(long, alias = "model", value_enum, value_name = "LEVEL")]
+    #[arg(long, value_enum, value_name = "LEVEL")]
     pub consistency: Level,
     #[command(flatten)]
     pub cluster: Cluster,

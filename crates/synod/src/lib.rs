@@ -118,7 +118,6 @@ fn parse() -> Result<Cli, clap::Error> {
     if cfg!(feature = "tools") && arguments.len() == 1 {
         arguments.push("demo".into());
     }
-    lock::maybe_insert_run(&mut arguments);
     let matches = cli::command().try_get_matches_from(arguments)?;
     crate::common::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;

@@ -118,15 +118,6 @@ pub fn run(command: &LockCommand) -> Done {
     }
 }
 
-/// Accepts a hidden alias of `synod lock run`, in which the lock's name directly follows `lock`.
-pub fn maybe_insert_run(arguments: &mut Vec<OsString>) {
-    let [_, command, name, rest @ ..] = &arguments[..] else { return };
-    let is_subcommand = name.to_str().is_some_and(LockCommand::has_subcommand);
-    if command == "lock" && !is_subcommand && rest.iter().any(|word| word == "--") {
-        arguments.insert(2, "run".into());
-    }
-}
-
 async fn hold(options: &Lock) -> Done {
     let lock = acquire(options).await?;
     let ended = supervise(&options.command, &lock).await;

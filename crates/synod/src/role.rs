@@ -37,7 +37,6 @@ Administration requires the role `root`. To grant a role to a user, run
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
     /// Create a role without permissions
-    #[command(alias = "add")]
     Create(Named),
     /// List the roles
     List(Cluster),

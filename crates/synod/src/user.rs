@@ -32,7 +32,6 @@ Permissions are enforced only after `synod auth enable`.";
 #[derive(Subcommand, Debug)]
 pub enum UserCommand {
     /// Create a user
-    #[command(alias = "add")]
     Create(UserCreate),
     /// List the users
     List(Cluster),

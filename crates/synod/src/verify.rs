@@ -43,12 +43,8 @@ const DIGEST_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 #[derive(Args, Debug)]
 pub struct Verify {
     /// Data directory of a stopped member [default: all members of the running cluster]
-    #[arg(value_name = "DIR", conflicts_with = "is_cluster")]
+    #[arg(value_name = "DIR")]
     pub directory: Option<PathBuf>,
-    /// Check all members of a running cluster
-    #[arg(long = "cluster", hide = true)]
-    #[allow(dead_code, reason = "a hidden alias of the default")]
-    pub is_cluster: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }

@@ -35,7 +35,6 @@ const STAMP_BYTES: usize = 8 + 4;
 const TOMBSTONE: u8 = 0;
 const LIVE: u8 = 1;
 const LIVE_LARGE: u8 = 2;
-/// Format 1 is the same without large values.
 const META_FORMAT: u8 = 2;
 
 /// Stored data that cannot be decoded.
@@ -400,7 +399,7 @@ impl Meta {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, Damage> {
         let mut rest = &bytes[..];
         match rest.split_off_first() {
-            Some(1..=META_FORMAT) => {}
+            Some(&META_FORMAT) => {}
             Some(_) => return Err(Damage("a format that this version of Synod does not know")),
             None => return Err(Damage("no format")),
         }

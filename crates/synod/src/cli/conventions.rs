@@ -174,34 +174,11 @@ fn every_command_and_argument_has_help_in_the_same_style() {
     }
 }
 
-/// Existing scripts depend on these spellings. Do not add more.
 #[test]
-#[cfg(feature = "tools")]
-fn the_hidden_aliases_are_fixed() {
-    let mut found = BTreeSet::new();
+fn no_command_or_argument_has_a_second_spelling() {
     for (path, command) in descendants(&command()) {
-        found.extend(command.get_all_aliases().map(|alias| format!("{path}: {alias}")));
-        let aliases = command.get_arguments().filter_map(Arg::get_all_aliases).flatten();
-        found.extend(aliases.map(|alias| format!("{path}: --{alias}")));
-    }
-    let expected = [
-        "check: --time",
-        "delete: del",
-        "keyspace create: --model",
-        "keyspace delete: drop",
-        "role create: add",
-        "serve: --consul-dns-listen",
-        "serve: --consul-listen",
-        "serve: --zookeeper-listen",
-        "serve: --zookeeper-listen-tls",
-        "test: --dir",
-        "user create: add",
-    ];
-    assert_eq!(Vec::from_iter(found), expected);
-
-    for line in ["synod verify --cluster", "synod lock job --ttl 4s -- true", "synod lock run run -- true"] {
-        let mut words = line.split(' ').map(Into::into).collect();
-        crate::lock::maybe_insert_run(&mut words);
-        command().try_get_matches_from(words).expect(line);
+        let flags = command.get_arguments().filter_map(Arg::get_all_aliases).flatten();
+        let aliases: Vec<&str> = command.get_all_aliases().chain(flags).collect();
+        assert!(aliases.is_empty(), "{path}: {aliases:?}");
     }
 }

@@ -116,13 +116,6 @@ fn argument(Declaration { about, .. }: &'static Declaration) -> Arg {
         .help(short_help(about))
         .long_help(long_help(about))
         .hide(!about.is_common);
-    let argument = match about.flag.as_str() {
-        "listen-consul" => argument.alias("consul-listen"),
-        "listen-dns" => argument.alias("consul-dns-listen"),
-        "listen-zookeeper" => argument.alias("zookeeper-listen"),
-        "listen-zookeeper-tls" => argument.alias("zookeeper-listen-tls"),
-        _ => argument,
-    };
     match about.arity {
         Arity::Switch => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
         Arity::Single => argument,

@@ -75,7 +75,6 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Options of `synod check`.
 #[derive(Args, Debug)]
-#[command(mut_arg("time", |time| time.alias("time")))]
 pub struct Check {
     /// File with the history; - for standard input. The format is detected from the content
     pub file: PathBuf,

@@ -172,7 +172,7 @@ pub struct Test {
     timeout: Duration,
     /// New directory for the report, the history, and the nodes' logs and data [default: a temporary one,
     /// from which the data is deleted]
-    #[arg(long = "out", alias = "dir", value_name = "DIR")]
+    #[arg(long = "out", value_name = "DIR")]
     dir: Option<PathBuf>,
     /// File for the history, which is written during the run [default: history.jsonl in --out]
     #[arg(long, value_name = "FILE")]

@@ -22,7 +22,7 @@ const ERRORS_MAX: usize = 20;
 /// Maximum number of changed files in the summary of a failed run. The page and the JSON have all.
 const FILES_MAX: usize = 8;
 /// Options that a repetition leaves out, because it has its own seed and must not overwrite the evidence.
-const UNREPEATED: [&str; 6] = ["--seed", "--out", "--dir", "--history", "--html", "--junit"];
+const UNREPEATED: [&str; 5] = ["--seed", "--out", "--history", "--html", "--junit"];
 /// Verdicts by exit code.
 const VERDICTS: [&str; 3] = ["valid", "violation", "inconclusive"];
 /// Classes of the verdicts in the page.
