@@ -22,6 +22,8 @@ const SPARES: u64 = 3;
 const PROGRESS_ELECTIONS: u64 = 200;
 /// Number of times in an election timeout that hosts answer after the last fault.
 const ANSWERS_PER_ELECTION: u32 = 10;
+/// The command that all members must apply after the last fault.
+const MARKER: &[u8] = b"healed";
 
 /// Totals of all runs. A test fails if the runs did little.
 #[derive(Debug, Default)]
@@ -50,8 +52,18 @@ struct Workload {
     timeout: u64,
 }
 
+/// Work that a run has left when its faults end.
+#[derive(Debug)]
+pub struct Backlog {
+    pub limits: LogLimits,
+    /// Largest number of no-ops that one member has applied during the recovery.
+    pub no_ops: usize,
+    /// Number of earlier commands that were committed during the recovery.
+    pub commands: usize,
+}
+
 /// Runs one seed. Panics if a guarantee is violated.
-pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
+pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) -> Backlog {
     let mut rng = Rng::new(seed ^ 0x5EED);
     let founders = [1, 2, 3, 3, 3, 5, 5, 5][rng.below(8) as usize];
     let has_leases = rng.chance(1, 5);
@@ -70,6 +82,7 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
     let script = faults(seed, founders + spares, has_leases.then_some(Fault::LeaseDrift));
     let settings = settings(&script, founders, &mut rng);
     let election = settings.timing.election;
+    let limits = settings.limits;
     let no_ops = if change > 0 { settings.limits.alpha as u64 } else { 0 };
     let mut cluster = Cluster::<P>::new(founders, settings);
     (0..spares).for_each(|_| _ = cluster.join());
@@ -85,6 +98,8 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
             claim_long_step(&mut run, election);
         }
     }
+    let applied: Vec<usize> = run.ids().iter().map(|id| run.world().node(*id).delivered.len()).collect();
+    let committed = run.world().oracle.commands_before(MARKER);
     recover(&mut run, election, no_ops);
 
     total.crashes += run.counts().crashes;
@@ -97,6 +112,13 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
     total.committed += cluster.oracle.committed().0;
     total.snapshots += cluster.fetched;
     total.elections += cluster.oracle.leaders();
+
+    let no_ops = cluster.network.ids().into_iter().zip(applied).map(|(id, applied)| {
+        let entries = cluster.node(id).delivered.iter().skip(applied);
+        entries.filter(|entry| entry.payload == Payload::Noop).count()
+    });
+    let commands = cluster.oracle.commands_before(MARKER) - committed;
+    Backlog { limits, no_ops: no_ops.max().unwrap_or(0), commands }
 }
 
 /// Returns the script's timing and leases, with random limits and priorities.
@@ -241,7 +263,7 @@ pub fn change<P: ReplicatedLog>(
 /// Checks that all members apply a new command, and that every read gets an answer. `no_ops` is the number
 /// of entries that an unfinished membership change may still add.
 fn recover<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, election: Duration, no_ops: u64) {
-    let marker = Bytes::from_static(b"healed");
+    let marker = Bytes::from_static(MARKER);
     let pass_election = |run: &mut Run<'_, Cluster<P>>| {
         for _ in 0..ANSWERS_PER_ELECTION {
             run.ids()

@@ -9,6 +9,8 @@ use synod_protocols::raft::Raft;
 use synod_protocols::viewstamped::Viewstamped;
 use synod_protocols::zab::Zab;
 
+const OTHER_SEED: &str = "the seed no longer reaches the test's situation, so find one that does";
+
 #[test]
 fn random_runs_of_raft_are_safe_and_recover() {
     campaign::<Raft>();
@@ -51,22 +53,24 @@ fn random_schedules_of_zab_are_safe_and_recover() {
 
 #[test]
 fn a_member_catches_up_on_thousands_of_no_ops_in_the_smallest_messages() {
-    drive::<MultiPaxos>(4_162_855, &mut Totals::default());
+    let backlog = drive::<MultiPaxos>(4_162_855, &mut Totals::default());
+    assert!(backlog.limits.message_bytes_max == 1 && backlog.no_ops >= 2_000, "{OTHER_SEED}: {backlog:?}");
 }
 
 #[test]
 fn a_removed_member_of_zab_does_not_keep_a_lagging_one_from_the_leader() {
-    schedules::drive::<Zab>(41_653_849);
+    assert!(schedules::drive::<Zab>(41_653_849).has_missed_removal, "{OTHER_SEED}");
 }
 
 #[test]
 fn multi_paxos_works_off_a_long_queue_one_slot_at_a_time() {
-    drive::<MultiPaxos>(41_644_769, &mut Totals::default());
+    let backlog = drive::<MultiPaxos>(41_644_769, &mut Totals::default());
+    assert!(backlog.limits.alpha == 1 && backlog.commands >= 100, "{OTHER_SEED}: {backlog:?}");
 }
 
 fn campaign<P: ReplicatedLog>() {
     let mut total = Totals::default();
-    let is_whole = each_seed(80, |seed| drive::<P>(seed, &mut total));
+    let is_whole = each_seed(80, |seed| _ = drive::<P>(seed, &mut total));
     println!("{}: {total:?}", P::NAME);
     let Totals { crashes, committed, reads, elections, changes, snapshots, damaged, .. } = total;
     let least = [crashes, committed, reads, elections, changes, snapshots, damaged].into_iter().min();
@@ -80,8 +84,10 @@ fn scheduled<P: ReplicatedLog>() {
     let mut elections = 0;
     let mut committed = 0;
     let is_whole = each_seed(1_000, |seed| {
-        let (leaders, last) = schedules::drive::<P>(seed);
-        (runs, elections, committed) = (runs + 1, elections + leaders, committed + last.0);
+        let reached = schedules::drive::<P>(seed);
+        runs += 1;
+        elections += reached.leaders;
+        committed += reached.committed.0;
     });
     println!("{}: {runs} runs, {elections} elections, {committed} committed entries", P::NAME);
     assert!(!is_whole || elections > 2 * runs && committed > 5 * runs, "the runs did little");

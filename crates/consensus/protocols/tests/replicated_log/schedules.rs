@@ -63,15 +63,30 @@ struct Schedule<P: ReplicatedLog> {
     stalled: LiteMap<Queue, u64>,
 }
 
-/// Runs one seed. Panics if a guarantee is violated. Returns the number of epochs that had a leader, and the
-/// last committed position, before the faults ended.
-pub fn drive<P: ReplicatedLog>(seed: u64) -> (u64, Index) {
+/// State of a run when its faults end.
+pub struct Reached {
+    /// Number of epochs that had a leader.
+    pub leaders: u64,
+    pub committed: Index,
+    /// True if a member had not heard of the removal of another one.
+    pub has_missed_removal: bool,
+}
+
+/// Runs one seed. Panics if a guarantee is violated.
+pub fn drive<P: ReplicatedLog>(seed: u64) -> Reached {
     let mut schedule = Schedule::<P>::new(seed);
     let run = AssertUnwindSafe(|| {
         (0..STEPS_PER_MACHINE * schedule.ids.len() as u64).for_each(|_| schedule.next());
-        let reached = (schedule.cluster.oracle.leaders(), schedule.cluster.oracle.committed());
+        let leaders = schedule.cluster.oracle.leaders();
+        let committed = schedule.cluster.oracle.committed();
+        let known: Vec<_> = schedule.ids.iter().map(|id| (*id, schedule.members_known_to(*id))).collect();
         schedule.recover();
-        reached
+
+        let members = schedule.cluster.leader().map(|id| schedule.members_known_to(id)).unwrap_or_default();
+        let has_missed_removal = known
+            .iter()
+            .any(|(id, known)| members.contains(id) && known.iter().any(|other| !members.contains(other)));
+        Reached { leaders, committed, has_missed_removal }
     });
     catch_unwind(run).unwrap_or_else(|panic| {
         print_trace(&schedule.cluster.network);
@@ -134,6 +149,11 @@ impl<P: ReplicatedLog> Schedule<P> {
             let id = self.any();
             self.fault(id);
         }
+    }
+
+    fn members_known_to(&self, id: NodeId) -> Vec<NodeId> {
+        let members = self.cluster.network.process(id).map(P::members).unwrap_or_default();
+        members.iter().map(|member| member.id).collect()
     }
 
     fn progress(&self, id: NodeId) -> Progress {
