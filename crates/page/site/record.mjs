@@ -6,10 +6,10 @@
  */
 
 import { readFile } from 'node:fs/promises';
+import { pathToFileURL } from 'node:url';
 
-/** Node.js takes the page's modules for CommonJS because of their names, so it gets their text. */
-const load = async (file) =>
-  import(`data:text/javascript,${encodeURIComponent(await readFile(file, 'utf8'))}`);
+/** @param {string} file */
+const load = (file) => import(pathToFileURL(file).href);
 
 /** Stands for the global scope of the web worker. */
 const worker = (globalThis.self = {});

@@ -270,7 +270,7 @@ fn a_figure_opens_its_run_in_the_lab() {
 #[ignore = "needs axe-core, which `.ci/nightly` installs"]
 fn axe_reports_nothing_serious_and_every_view_has_a_main_landmark() {
     const AXE: &str =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/axe/node_modules/axe-core/axe.min.js");
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../node_modules/axe-core/axe.min.js");
     const SERIOUS: &str = "axe.run({ preload: false }).then(({ violations }) => violations \
         .filter(({ id, impact }) => /serious|critical/.test(impact) || /main/.test(id)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";
@@ -287,7 +287,7 @@ fn axe_reports_nothing_serious_and_every_view_has_a_main_landmark() {
         ("verdicts", "#verdicts[data-judged]"),
         ("transfer", "#transfer [data-rung]"),
     ];
-    let axe = std::fs::read_to_string(AXE).expect("run `npm install --no-save --prefix target/axe axe-core`");
+    let axe = std::fs::read_to_string(AXE).expect("run `npm ci`");
     let browser = Browser::start();
     let (_puppet, lab) = with_puppet();
     let mut found = String::new();

@@ -197,11 +197,11 @@ fn assert_unharmed(page: &mut Page) {
 #[ignore = "needs axe-core, which `.ci/nightly` installs"]
 fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
     const AXE: &str =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/axe/node_modules/axe-core/axe.min.js");
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../node_modules/axe-core/axe.min.js");
     const SERIOUS: &str = "axe.run({ preload: false }).then(({ violations }) => violations \
         .filter(({ impact }) => /serious|critical/.test(impact)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";
-    let axe = std::fs::read_to_string(AXE).expect("run `npm install --no-save --prefix target/axe axe-core`");
+    let axe = std::fs::read_to_string(AXE).expect("run `npm ci`");
     let browser = Browser::start();
     let cluster = Cluster::start(3);
     let mut page = cluster.open(&browser, 0, "root");

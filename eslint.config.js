@@ -1,0 +1,9 @@
+// `.ci/lint-scripts` selects the files.
+import js from '@eslint/js';
+import globals from 'globals';
+
+export default [
+  js.configs.recommended,
+  { files: ['**/*.js'], languageOptions: { globals: globals.browser } },
+  { files: ['**/*.mjs'], languageOptions: { globals: globals.nodeBuiltin } },
+];
