@@ -147,11 +147,14 @@ class Sqlite(unittest.TestCase):
         finally:
             await settled(service.db.close())
 
-    async def send(self, kind, script, **details):
-        """Returns the status of a request, or "in doubt"."""
+    async def response(self, kind, script, **details):
         async with self.service() as service:
             handle = getattr(service.barrier, kind)
-            body, status = await settled(handle(request(kind, **details), service.callback(script)))
+            return await settled(handle(request(kind, **details), service.callback(script)))
+
+    async def send(self, kind, script, **details):
+        """Returns the status of a request, or "in doubt"."""
+        body, status = await self.response(kind, script, **details)
         return "in doubt" if status == 500 and body["in-doubt"] else status
 
     async def call(self, method, *arguments, **options):
@@ -212,6 +215,24 @@ class Sqlite(unittest.TestCase):
             refused = await self.send("action", [DEBIT, synod.Decline()], number=number, refusal=refusal)
             self.assertEqual([refused, await self.send("action", [], number=number)], [409, status])
         self.assertEqual(self.debits(), 0)
+
+    @with_every_callback
+    async def test_a_refusal_is_marked_as_stored_exactly_if_its_duplicate_is_refused(self, kind):
+        refused = await self.response(kind, [DEBIT, synod.Decline("no")])
+        duplicate = await self.response(kind, [DEBIT])
+        if kind in ("action", "prepare"):
+            self.assertEqual([refused, duplicate], [({"error": "no", "stored": True}, 409)] * 2)
+            self.assertEqual(self.debits(), 0)
+        else:
+            self.assertEqual([refused, duplicate.status], [({"error": "no"}, 409), 200])
+
+    @with_every_library
+    async def test_the_refusal_of_a_late_request_is_marked_and_an_open_one_is_not(self):
+        for first, late in [("compensation", "action"), ("abort", "prepare")]:
+            await self.send(first, [])
+            self.assertIs((await self.response(late, [DEBIT])).body["stored"], True)
+        refused = await self.response("action", [synod.Decline("no")], number=2, refusal="open")
+        self.assertEqual(refused, ({"error": "no"}, 409))
 
     @with_every_library
     async def test_a_rollback_of_the_service_takes_the_record_with_it(self):

@@ -3,7 +3,7 @@
 Each step of a saga and each transaction has one row. A request first locks that row, so the requests for it
 take turns. The row's state says if the callback must run, and changes in the same transaction as the
 callback's data. A compensation or an abort that comes first leaves its state too, which refuses the late
-request.
+request. A refusal that the row holds is marked as `stored`, because it answers for all attempts.
 
 The next state is written to the column `pending` before the callback runs, so a callback that commits also
 commits that. No callback runs for a row with a pending state. If the callback never finishes, the row stays
@@ -97,15 +97,14 @@ class AsyncBarrier:
         if row.state == "acted":
             return Response(row.data, 200)
         if row.state == "declined":
-            return declined(row.data)
+            return stored_refusal(row.data)
         if row.state == "compensated":
-            return declined("the step was already compensated")
+            return stored_refusal("the step was already compensated")
 
         response = await self._advance(step, row, "acted", lambda _: work())
-        # Synod does not compensate a step after a final refusal, so a duplicate must not succeed.
-        if response.status == 409 and header(headers, "synod-refusal") != "open":
-            await self._store(step.name, Row("declined", None, response.body["error"]))
-        return response
+        if header(headers, "synod-refusal") == "open":
+            return response
+        return await self._store_refusal(step, "declined", response)
 
     async def compensation(self, headers: Headers, undo: Callable[[Any], object]) -> Response:
         """Handles a compensation. If the action has taken effect, `undo` gets its output."""
@@ -126,10 +125,13 @@ class AsyncBarrier:
         if unknown := await self._check_known(transaction, row):
             return unknown
         if row.state == "aborted":
-            return declined("the transaction was already aborted")
+            is_declined = isinstance(row.data, str)
+            return stored_refusal(row.data if is_declined else "the transaction was already aborted")
         if row.state != "new":
             return Response({}, 200)
-        return await self._advance(transaction, row._replace(data=body["work"]), "prepared", reserve)
+
+        response = await self._advance(transaction, row._replace(data=body["work"]), "prepared", reserve)
+        return await self._store_refusal(transaction, "aborted", response)
 
     async def commit(self, body: Mapping[str, Any], confirm: Callable[[list[Any]], object]) -> Response:
         """Handles `POST /commit`. `confirm` gets the prepared work, and makes its reservation final."""
@@ -272,6 +274,13 @@ class AsyncBarrier:
             raise
         return Response(result if state == "acted" else {}, 200)
 
+    async def _store_refusal(self, subject: Subject, state: str, response: Response) -> Response:
+        """Makes a refusal final. Synod undoes nothing after it, so no duplicate may succeed."""
+        if response.status != 409:
+            return response
+        await self._store(subject.name, Row(state, None, response.body["error"]))
+        return stored_refusal(response.body["error"])
+
     async def _call(self, callback: Callable[[Any], object], data: object) -> object:
         return completed(await settled(callback(data)))
 
@@ -366,6 +375,10 @@ def now_ms() -> int:
 
 def declined(why: str) -> Response:
     return Response({"error": why}, 409)
+
+
+def stored_refusal(why: str) -> Response:
+    return Response({"error": why, "stored": True}, 409)
 
 
 def in_doubt(why: str) -> Response:
