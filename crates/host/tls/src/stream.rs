@@ -40,7 +40,9 @@ impl Stream {
     pub fn subject(&self) -> Option<String> {
         let Stream::Tls(stream) = self else { return None };
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
-        super::subject::format(x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate().subject())
+        super::subject::format(
+            x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate().subject(),
+        )
     }
 
     /// Sends all bytes. With TLS, writing alone can leave a part of them in this process.

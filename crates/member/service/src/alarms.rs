@@ -130,7 +130,7 @@ impl DataModel for Alarms {
     }
 
     fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
-        Ok(query)
+        match query {}
     }
 
     fn commit(&mut self) -> Result<(), ModelError> {

@@ -262,9 +262,9 @@ impl Trace {
     fn moment_before(&self, position: usize) -> Moment {
         let checkpoint = (position / CHECKPOINT_EVERY).min(self.checkpoints.len().saturating_sub(1));
         let mut moment = self.checkpoints.get(checkpoint).cloned().unwrap_or_default();
-        for place in checkpoint * CHECKPOINT_EVERY..position {
+        for (place, event) in self.events[..position].iter().enumerate().skip(checkpoint * CHECKPOINT_EVERY) {
             // Every event was successfully parsed when it was added.
-            if let Ok(facts) = Facts::parse(&self.events[place]) {
+            if let Ok(facts) = Facts::parse(event) {
                 moment.advance(place, &facts);
             }
         }

@@ -27,7 +27,7 @@ impl Usage {
     pub fn of(pid: u32) -> Option<Self> {
         let pid = Pid::from_u32(pid);
         let wanted = ProcessRefreshKind::nothing().with_cpu().with_memory().with_disk_usage().without_tasks();
-        let mut system = System::new();
+        let mut system = System::new().ok()?;
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, wanted);
         let process = system.process(pid)?;
         Some(Self {

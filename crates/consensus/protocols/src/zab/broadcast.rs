@@ -315,8 +315,8 @@ impl Zab {
     pub(super) fn maybe_commit(&mut self, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let matched = |id| match leader.learner(id) {
-            None => Some(self.history.stored()).filter(|_| id == self.config.id),
-            Some(learner) => Some(learner.matched).filter(|_| !learner.observer),
+            None => (id == self.config.id).then_some(self.history.stored()),
+            Some(learner) => (!learner.observer).then_some(learner.matched),
         };
         let Some(index) = self.membership.current().reached(matched) else { return };
         if index <= self.history.committed() || index < leader.start {

@@ -408,8 +408,8 @@ impl Zab {
             return;
         }
         let heard = |id| match leader.learner(id) {
-            None => Some(self.now).filter(|_| id == self.config.id),
-            Some(learner) => Some(learner.heard).filter(|_| !learner.observer),
+            None => (id == self.config.id).then_some(self.now),
+            Some(learner) => (!learner.observer).then_some(learner.heard),
         };
         let heard = self.membership.current().reached(heard).unwrap_or(Time::ZERO);
         leader.quorum_deadline = heard + self.config.timing.election;

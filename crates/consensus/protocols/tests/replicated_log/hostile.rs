@@ -64,7 +64,7 @@ fn harass<P: ReplicatedLog>(seed: u64, message: Hostile<P>) -> u64 {
                 terms.push(entry.epoch);
             }
         }
-        let _: Vec<LogAsk> = out.asks.drain(..).collect();
+        let _: Vec<LogAsk> = std::mem::take(&mut out.asks);
         out.clear();
         let _ = (process.deadline(), process.describe(now));
         let status = process.status();

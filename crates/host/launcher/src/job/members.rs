@@ -157,7 +157,7 @@ fn processes() -> Vec<Entry> {
 
 /// Reads the table of processes.
 pub(crate) fn list() -> System {
-    let mut system = System::new();
+    let mut system = System::new().expect("Linux and macOS have a table of processes");
     let wanted = ProcessRefreshKind::nothing().without_tasks();
     system.refresh_processes_specifics(ProcessesToUpdate::All, false, wanted);
     system

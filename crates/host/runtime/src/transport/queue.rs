@@ -161,7 +161,7 @@ mod tests {
     fn a_frame_waits_behind_one_started_bulk_frame_at_most() {
         let mut queue = SendQueue::default();
         queue.push(Kind::Message, body("1"));
-        for first in [b'a', b'b', b'c'] {
+        for first in *b"abc" {
             queue.push_bulk(Kind::Message, large(first));
         }
         let first = queue.front().len();

@@ -89,7 +89,8 @@ impl Cluster {
     pub(crate) fn truncate_logs(&self, i: usize) -> (String, u64) {
         let long = "o".repeat(100_000);
         let count = until("the logs are truncated", || {
-            Some(say(&self.handle(i), &long)).filter(|_| self.has_truncated_logs())
+            let said = say(&self.handle(i), &long);
+            self.has_truncated_logs().then_some(said)
         });
         (long, count)
     }

@@ -404,7 +404,7 @@ impl Runner {
             self.checks.assign(now, inventory.checks.iter().filter_map(Definition::of_listed));
         }
         self.checks.on_stored(now, &inventory.checks);
-        self.inventory = Some(inventory).filter(|_| standing != Standing::Absent);
+        self.inventory = (standing != Standing::Absent).then_some(inventory);
         self.compare();
     }
 

@@ -193,7 +193,7 @@ impl WatchStream {
                 Polled::Synced if self.progress_asked > 0 && self.have_all_begun(cx) => {
                     self.progress_asked -= 1;
                     // Without watchers, no changes are recorded.
-                    let seen = Some(cx.state.watches.watchers.seen()).filter(|_| !self.watches.is_empty());
+                    let seen = (!self.watches.is_empty()).then_some(cx.state.watches.watchers.seen());
                     return Ok(WatchStep::Notice(response(cx, NO_WATCHER, seen)));
                 }
                 Polled::Synced if cx.now >= self.progress_at => self.notify_progress(cx),

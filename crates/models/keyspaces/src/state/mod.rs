@@ -516,7 +516,7 @@ impl DataModel for Keyspaces {
     }
 
     fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
-        Ok(query)
+        match query {}
     }
 
     fn commit(&mut self) -> Result<(), ModelError> {

@@ -195,7 +195,7 @@ impl DataModel for Tree {
     }
 
     fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
-        Ok(query)
+        match query {}
     }
 
     fn commit(&mut self) -> Result<(), ModelError> {

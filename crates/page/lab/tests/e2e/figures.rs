@@ -269,8 +269,7 @@ fn a_figure_opens_its_run_in_the_lab() {
 #[test]
 #[ignore = "needs axe-core, which `.ci/nightly` installs"]
 fn axe_reports_nothing_serious_and_every_view_has_a_main_landmark() {
-    const AXE: &str =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../node_modules/axe-core/axe.min.js");
+    const AXE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../node_modules/axe-core/axe.min.js");
     const SERIOUS: &str = "axe.run({ preload: false }).then(({ violations }) => violations \
         .filter(({ id, impact }) => /serious|critical/.test(impact) || /main/.test(id)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";

@@ -19,7 +19,7 @@ use crate::finder::Finder;
 use synod_protocols::log::ReplicatedLog;
 
 fn seeds<P: ReplicatedLog>(max: u64) -> Finder {
-    Finder::Seeds(max, |seed| random::drive::<P>(seed, &mut random::Totals::default()))
+    Finder::Seeds(max, |seed| _ = random::drive::<P>(seed, &mut random::Totals::default()))
 }
 
 fn script<P: ReplicatedLog>(name: &'static str) -> Finder {

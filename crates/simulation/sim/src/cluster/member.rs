@@ -354,7 +354,7 @@ impl Cluster<'_> {
         node.weak.faults = *node.host.disk.faults_mut();
         services.front.ledger.get_mut().require_logins(replica.machine().users().is_enabled());
         let mut facts = Facts {
-            weak_files: Some(&mut node.weak).filter(|_| self.run.script.apis.contains(&Api::Weak)),
+            weak_files: self.run.script.apis.contains(&Api::Weak).then_some(&mut node.weak),
             now,
             local,
             wall: &node.wall,

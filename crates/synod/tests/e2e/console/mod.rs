@@ -196,8 +196,7 @@ fn assert_unharmed(page: &mut Page) {
 #[test]
 #[ignore = "needs axe-core, which `.ci/nightly` installs"]
 fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
-    const AXE: &str =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../node_modules/axe-core/axe.min.js");
+    const AXE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../node_modules/axe-core/axe.min.js");
     const SERIOUS: &str = "axe.run({ preload: false }).then(({ violations }) => violations \
         .filter(({ impact }) => /serious|critical/.test(impact)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";

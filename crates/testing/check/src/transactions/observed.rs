@@ -160,7 +160,7 @@ fn micro(op: &Value, answered: bool) -> Result<Micro<'_>, String> {
     };
     let key = key.as_str().ok_or_else(|| format!("a key is a string, found {key}"))?;
     match function.as_str() {
-        Some("r") => Ok(Micro::Read(key, Some(value).filter(|_| answered))),
+        Some("r") => Ok(Micro::Read(key, answered.then_some(value))),
         Some("w") if !value.is_null() => Ok(Micro::Write(key, value)),
         _ => Err(wrong()),
     }

@@ -297,7 +297,7 @@ impl TransactionHost {
     fn release_held(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         let is_alone = context.state.division().is_none();
-        let time = Some(self.groups.clock.interval()).filter(|_| self.groups.clock.is_trusted());
+        let time = self.groups.clock.is_trusted().then_some(self.groups.clock.interval());
         while let Some(first) = self.groups.leading.held.first_entry() {
             let version = first.key().0;
             let deadline = first.get().0;

@@ -340,7 +340,7 @@ impl Machine {
         let process = self.process.as_mut().expect("it runs");
         let old = self.registered;
         let new = Registered { port: rng.next() as u16, has_check: rng.chance(3, 4) };
-        self.registered = Some(new).filter(|_| old.is_none() || rng.chance(3, 4));
+        self.registered = (old.is_none() || rng.chance(3, 4)).then_some(new);
         process.has_passed &= old.is_some_and(|old| old.has_check);
 
         let node = || self.agent.node.clone();

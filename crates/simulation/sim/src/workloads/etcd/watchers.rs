@@ -142,7 +142,7 @@ impl Etcd {
         }
         let is_compacted = response.compact_revision > 0;
         if response.watch_id == FIRST && (is_compacted || !response.events.is_empty()) {
-            let events = Some(&response.events[..]).filter(|_| !is_compacted);
+            let events = (!is_compacted).then_some(&response.events[..]);
             let at = (client.into(), index);
             coordination::record_watch(
                 &mut self.coordination,

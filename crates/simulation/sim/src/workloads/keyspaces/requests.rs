@@ -216,7 +216,7 @@ pub(super) fn saga(site: usize, number: usize, must_fail: bool) -> Operation {
     let key = format!("{SAGA}{number}");
 
     let step = |name: &str, keyspace: usize, after: Option<&str>| {
-        let expected = Some("never").filter(|_| must_fail && after.is_some());
+        let expected = (must_fail && after.is_some()).then_some("never");
         let action = json!([
             {"expect": {"key": "nothing", "value": expected}},
             {"put": {"key": key, "value": "1"}},

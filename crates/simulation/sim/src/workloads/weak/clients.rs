@@ -178,7 +178,7 @@ impl Clients {
         let mut write = None;
         let mut operation = Call::get(key);
         let mut request = if is_write {
-            let at = Some(member).filter(|_| !is_forwarded);
+            let at = (!is_forwarded).then_some(member);
             let (number, body) = ledger.write(&mut self.rng, Time(cluster.run.now), (&name, at), kind, key);
             write = Some(number);
             operation = Call::put(key, number.to_string());

@@ -173,7 +173,8 @@ fn is_prepared(state: &Machine) -> bool {
 
 /// Returns the state of a member, if it is the leader.
 fn leader_state(member: &LogMember) -> Option<&Machine> {
-    Some(member.replica()?.machine()).filter(|_| member.service().host.leads())
+    let machine = member.replica()?.machine();
+    member.service().host.leads().then_some(machine)
 }
 
 impl Actor for LogMember {
