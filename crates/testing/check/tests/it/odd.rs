@@ -682,7 +682,7 @@ fn sessions_in_json() {
             ]),
             Violated,
         ),
-        (format!("[[{wrote}],[{}]]", &read("7")), Violated),
+        (format!("[[{wrote}],[{}]]", read("7")), Violated),
     ];
     assert_all(&cases);
 }
