@@ -23,8 +23,8 @@ crate::wire_format!(struct Given { step, output });
 /// Reason why a service did not do what was requested.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
-    /// The service refuses. If the refusal is final it is durable, and a repeated request gets the same
-    /// answer.
+    /// The service's decision for all attempts: none has taken effect. If the refusal is final it is durable,
+    /// and a repeated request gets the same answer.
     Refused {
         /// Status code of the response, or 0 if the service has none.
         status: u64,
@@ -58,6 +58,22 @@ pub enum Failure {
         /// Reason, for people.
         why: String,
     },
+    /// This attempt was refused, and has had no effect. That says nothing about earlier attempts, because a
+    /// proxy or a framework may have answered instead of the service. Records never contain this variant.
+    Rejected {
+        /// Status code of the response, or 0 if the request could not be made. It is [`Failure::ACCEPTED`]
+        /// for a reported result, which answers all attempts that the service has accepted.
+        status: u64,
+        /// Reason, for people.
+        why: String,
+        /// Pause after which the response asks for another attempt, in milliseconds.
+        retry_after_ms: Option<u64>,
+    },
+    /// This attempt has not reached the service. Records never contain this variant.
+    Unsent {
+        /// Reason, for people.
+        why: String,
+    },
 }
 
 crate::wire_format!(enum Failure {
@@ -66,12 +82,22 @@ crate::wire_format!(enum Failure {
     3 => Pending,
     4 => Throttled { status, why, retry_after_ms },
     5 => InDoubt { status, why },
+    6 => Rejected { status, why, retry_after_ms },
+    7 => Unsent { why },
 });
 
 impl Failure {
+    /// Status code of [`Failure::Pending`].
+    pub const ACCEPTED: u64 = 202;
+
     /// Creates a refusal without a status code.
     pub fn refused(why: impl Into<String>) -> Failure {
         Failure::Refused { status: 0, why: why.into() }
+    }
+
+    /// Creates a refusal of one attempt, without a status code.
+    pub fn rejected(why: impl Into<String>) -> Failure {
+        Failure::Rejected { status: 0, why: why.into(), retry_after_ms: None }
     }
 
     /// Creates a temporary error without a status code.
@@ -85,8 +111,10 @@ impl Failure {
             Failure::Refused { status, .. }
             | Failure::Error { status, .. }
             | Failure::Throttled { status, .. }
-            | Failure::InDoubt { status, .. } => *status,
-            Failure::Pending => 202,
+            | Failure::InDoubt { status, .. }
+            | Failure::Rejected { status, .. } => *status,
+            Failure::Pending => Failure::ACCEPTED,
+            Failure::Unsent { .. } => 0,
         }
     }
 
@@ -96,7 +124,9 @@ impl Failure {
             Failure::Refused { why, .. }
             | Failure::Error { why, .. }
             | Failure::Throttled { why, .. }
-            | Failure::InDoubt { why, .. } => why,
+            | Failure::InDoubt { why, .. }
+            | Failure::Rejected { why, .. }
+            | Failure::Unsent { why } => why,
             Failure::Pending => "the service has accepted the request, and has not reported its result",
         }
     }

@@ -16,8 +16,10 @@
 //! 1. The *start* of a step is durable before its service hears of it. So every later incarnation of the
 //!    orchestrator knows which steps may have acted.
 //! 2. **A timeout is not a failure.** A request without an answer is repeated. A step that is given up
-//!    without an answer may have acted, so it is compensated. Only a refusal, which the service makes
-//!    durable, means that the step has not acted.
+//!    without an answer may have acted, so it is compensated. **An unknown outcome stays unknown** until
+//!    the service's [stored decision](Failure::Refused) or a compensation answers for all attempts. The
+//!    [refusal of one attempt](Failure::Rejected) shows that the step has not acted only if no other attempt
+//!    can have, and a new incarnation assumes that its predecessor has made one.
 //! 3. A service remembers its answers by saga and step. This covers three cases. A
 //!    *compensation without an action* does nothing, but leaves a record. An *action after its compensation*
 //!    finds that record and is refused. A *duplicate* gets the first answer. A service may forget a saga when

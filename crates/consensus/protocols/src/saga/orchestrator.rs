@@ -24,6 +24,11 @@ use core::time::Duration;
 const COOLING: Duration = Duration::from_millis(500);
 /// Longest pause that a service can ask for. A longer one is shortened to this.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+/// Status code for a duplicate of a request that is still running, in the IETF's draft *The Idempotency-Key
+/// HTTP Header Field*. Services use it for ordinary refusals too.
+const CONFLICT: u64 = 409;
+/// Number of times that a request is repeated after such a response. It then counts as a refusal.
+const CONFLICTS_MAX: u8 = 5;
 /// Number of timers that one timeout handles. The deadline then stays due.
 const TIMERS_MAX: usize = 1_024;
 /// Number of failed attempts up to which all are recorded. Later ones are recorded at powers of two.
@@ -120,6 +125,8 @@ impl Process for Orchestrator {
                 (state, is_agreed, paused, attempts, deadline, times.map(|time| time.since(now)))
                     .hash(digest);
                 (core::mem::discriminant(call), is_overdue, failure).hash(digest);
+                let Progress { is_accepted, conflicts, .. } = saga.steps[step];
+                (saga.is_uncertain(step), is_accepted, conflicts).hash(digest);
             }
         }
     }
@@ -192,6 +199,7 @@ impl Orchestrator {
         }
         for (id, mut saga) in restored {
             saga.continue_deadlines(self.clock.read(now));
+            saga.assume_attempts();
             for (planned, progress) in saga.plan.steps.iter().zip(&saga.steps) {
                 let paused = |why| Event::Paused { saga: id, step: planned.name.clone(), why };
                 progress.paused.clone().map(paused).into_iter().for_each(|event| out.event(event));
@@ -462,10 +470,18 @@ impl Change<'_> {
             Message::Failed { is_compensation, failure, .. } if is_asked && is_compensation == is_undoing => {
                 match failure {
                     Failure::Refused { .. } => self.on_refused(step, failure),
-                    Failure::Error { .. }
-                    | Failure::Throttled { .. }
-                    | Failure::Pending
-                    | Failure::InDoubt { .. } => self.on_unfinished(step, failure),
+                    Failure::Rejected { status, why, retry_after_ms } => {
+                        self.on_rejected(step, status, why, retry_after_ms);
+                    }
+                    Failure::Unsent { why } => self.on_unfinished(step, Failure::error(why)),
+                    Failure::Pending => {
+                        self.saga.steps[step].is_accepted = true;
+                        self.on_unfinished(step, failure);
+                    }
+                    Failure::Error { .. } | Failure::Throttled { .. } | Failure::InDoubt { .. } => {
+                        self.saga.steps[step].is_uncertain = true;
+                        self.on_unfinished(step, failure);
+                    }
                 }
             }
             _ => return false,
@@ -485,6 +501,46 @@ impl Change<'_> {
         // The step has not acted, and never will.
         self.commit(Record::Refused { saga: self.id, step: step as u64 });
         self.turn_back(format!("{}: {why}", self.saga.plan.steps[step].name));
+    }
+
+    /// Handles the refusal of one attempt. After an unknown outcome, the step may have acted nevertheless.
+    fn on_rejected(&mut self, step: usize, status: u64, why: String, retry_after_ms: Option<u64>) {
+        let is_working = self.saga.steps[step].is_accepted && status != Failure::ACCEPTED;
+        if !self.saga.is_uncertain(step) && !is_working {
+            return self.on_refused(step, Failure::Refused { status, why });
+        }
+
+        // The earlier attempt may still be running, and its result is better than a compensation.
+        if let Some(retry_after_ms) = retry_after_ms {
+            return self.on_unfinished(step, Failure::Throttled { status, why, retry_after_ms });
+        }
+        let progress = &mut self.saga.steps[step];
+        if status == CONFLICT && progress.conflicts < CONFLICTS_MAX {
+            progress.conflicts += 1;
+            return self.on_unfinished(step, Failure::Error { status, why });
+        }
+
+        let progress = &self.saga.steps[step];
+        let planned = &self.saga.plan.steps[step];
+        if progress.state != StepState::Started || self.saga.may_be_past_pivot() {
+            // The step waits for a person, so nothing is concluded from the refusal.
+            self.on_refused(step, Failure::Refused { status, why });
+        } else if planned.is_pivot || progress.is_overdue {
+            let why = format!(
+                "a retry was refused ({why}), but an earlier attempt may have taken effect: find out at the \
+                 service, then resolve the step"
+            );
+            let doubt = Failure::InDoubt { status, why };
+            match progress.call {
+                Call::Sent { .. } => self.on_unfinished(step, doubt),
+                _ => self.note_attempt(step, doubt),
+            }
+        } else {
+            // The step stays started, so it is compensated.
+            let reason = format!("{}: {why}", planned.name);
+            self.note_attempt(step, Failure::Refused { status, why });
+            self.turn_back(reason);
+        }
     }
 
     /// Schedules the next attempt after a temporary error, or after the service has accepted the request.
@@ -531,6 +587,7 @@ impl Change<'_> {
             let call = self.saga.steps[step].call;
             if matches!(call, Call::Sent { until, .. } if until <= now) {
                 let timeout = self.saga.plan.steps[step].retry.timeout;
+                self.saga.steps[step].is_uncertain = true;
                 self.note_attempt(step, Failure::error(format!("no response within {timeout:?}")));
             }
             self.saga.steps[step].call = match call {

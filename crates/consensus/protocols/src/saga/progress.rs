@@ -66,6 +66,12 @@ pub struct Progress {
     pub attempts: u32,
     /// Result of the latest one.
     pub failure: Option<Failure>,
+    /// True if the outcome of an earlier attempt is unknown.
+    pub(super) is_uncertain: bool,
+    /// True if the service has accepted an attempt, and has not reported its result.
+    pub(super) is_accepted: bool,
+    /// Number of attempts that were repeated because an earlier one seemed to be still running.
+    pub(super) conflicts: u8,
     /// True if a person has approved the step.
     pub(super) is_agreed: bool,
     /// Time at which the step's deadline began to count in this incarnation.
@@ -118,10 +124,14 @@ impl Progress {
     pub(super) fn change(&mut self, state: StepState, now: Time) {
         self.state = state;
         self.restart(now);
+        self.is_uncertain = false;
+        self.is_accepted = false;
     }
 
-    /// Forgets all attempts. The next one is due at once.
+    /// Forgets the number and the results of all attempts. The next one is due at once.
     pub(super) fn restart(&mut self, now: Time) {
+        self.is_uncertain |= matches!(self.call, Call::Sent { .. });
+        self.conflicts = 0;
         (self.paused, self.is_overdue, self.attempts, self.failure) = (None, false, 0, None);
         self.since = now;
         self.spent = Duration::ZERO;
@@ -160,6 +170,9 @@ impl Saga {
             is_overdue: false,
             attempts: 0,
             failure: None,
+            is_uncertain: false,
+            is_accepted: false,
+            conflicts: 0,
             is_agreed: false,
             since: Time::ZERO,
             spent: Duration::ZERO,
@@ -277,6 +290,16 @@ impl Saga {
     /// True if the deadline of a step counts, and its beginning is not recorded yet.
     pub(super) fn is_deadline_volatile(&self, step: usize) -> bool {
         self.deadline(step).is_some() && self.steps[step].since_ms.is_none()
+    }
+
+    /// Assumes that an earlier incarnation has sent the requests of all unfinished steps.
+    pub(super) fn assume_attempts(&mut self) {
+        self.steps.iter_mut().for_each(|progress| progress.is_uncertain = progress.is_unfinished());
+    }
+
+    /// True if an earlier attempt of a step may have taken effect, perhaps in records that a restore has lost.
+    pub(super) fn is_uncertain(&self, step: usize) -> bool {
+        self.steps[step].is_uncertain || self.origin.is_some()
     }
 
     /// Deducts the recorded time from the deadlines of a saga that was restored at this reading of the clock.

@@ -15,6 +15,7 @@
 //! | `resolve s out done 30`, `resolve s out undone` | an operator states the result of a step |
 //! | `answer b1 s out 500`, `answer b1 s out 202` | the bank answers the action with this HTTP status |
 //! | `answer b1 s out in-doubt` | the bank answers that it cannot tell if it has acted |
+//! | `answer b1 s out rejected-422`, `answer b1 s out unsent` | a gateway refuses this attempt with this status; it cannot be sent |
 //! | `answer b1 s out oversized` | the bank answers that it has acted, with an output that is too large |
 //! | `report b1 s out 30` | the bank reports the output of an action that it had accepted |
 //! | `checkpoint o` | o replaces its records by a checkpoint |
@@ -208,7 +209,11 @@ fn answer(saga: SagaId, step: &str, status: &str) -> Result<Message, String> {
         }
         "202" => Failure::Pending,
         "in-doubt" => Failure::InDoubt { status: 500, why },
-        status => Failure::Error { status: number(status)?, why },
+        "unsent" => Failure::Unsent { why },
+        status => match status.strip_prefix("rejected-") {
+            Some(status) => Failure::Rejected { status: number(status)?, why, retry_after_ms: None },
+            None => Failure::Error { status: number(status)?, why },
+        },
     };
     Ok(Message::Failed { saga, step, is_compensation: false, failure })
 }
