@@ -11,7 +11,6 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt};
 use http::Method;
 use serde_json::json;
-use std::ffi::OsString;
 use std::time::Duration;
 use synod_api::locks::LockPage;
 use synod_client::{Holder, LockMode, LockOptions};

@@ -192,7 +192,7 @@ impl Run<'_> {
         let (number, revision) = &mut keys[place];
         let key = self.key(*number);
         let mut value = vec![0; self.options.value_size];
-        value.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&rng.next().to_le_bytes()));
+        value.as_chunks_mut().0.fill_with(|| rng.next().to_le_bytes());
         let only = |request| vec![RequestOp { request: Some(request) }];
         let txn = TxnRequest {
             compare: vec![Compare {
