@@ -27,9 +27,9 @@ def find_package():
     paths = [str(root / "clients/python/src"), str(root / "target/python-packages")]
     sys.path[:0] = paths
     os.environ["PYTHONPATH"] = os.pathsep.join([*paths, *filter(None, [os.environ.get("PYTHONPATH")])])
-    if not importlib.util.find_spec("httpcore2"):
+    if not all(map(importlib.util.find_spec, ["anyio", "httpcore2"])):
         if subprocess.run(
-            [sys.executable, "-m", "pip", "install", "--target", paths[1], "httpcore2<3"]
+            [sys.executable, "-m", "pip", "install", "--target", paths[1], "httpcore2[asyncio]<3"]
         ).returncode:
             sys.exit("Cannot install httpcore2. It needs pip, on Debian: apt-get install python3-pip")
         importlib.invalidate_caches()

@@ -4,6 +4,7 @@ As a program, it serves the tests of the Rust client: it prints the endpoints, a
 """
 
 import argparse
+import asyncio
 import contextlib
 import itertools
 import json
@@ -144,6 +145,19 @@ def lossy(address):
         return response if key in seen else seen.add(key)
 
     return serve(respond)
+
+
+class Interruption:
+    """Cancels the current task as `asyncio.timeout` does, with the interface of anyio's `CancelScope`."""
+
+    def __enter__(self):
+        self.cancel = asyncio.current_task().cancel
+        return self
+
+    def __exit__(self, kind, *_):
+        asyncio.current_task().uncancel()
+        self.cancelled_caught = kind is asyncio.CancelledError
+        return self.cancelled_caught
 
 
 def main():

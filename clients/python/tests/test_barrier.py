@@ -12,12 +12,15 @@ import shutil
 import sqlite3
 import subprocess
 import tempfile
+import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import anyio
 import sqlalchemy
-from cluster import serve
+from cluster import Interruption, serve
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as aio
 
@@ -170,10 +173,14 @@ class Sqlite(unittest.TestCase):
         with self.transaction() as db:
             return -db.execute("SELECT balance FROM account").fetchone()[0]
 
-    def setUp(self):
+    def drop_tables(self):
         with self.transaction() as db:
             for table in ("account", "synod_barrier", "synod_barrier_horizons"):
                 db.execute(f"DROP TABLE IF EXISTS {table}")
+
+    def setUp(self):
+        self.drop_tables()
+        with self.transaction() as db:
             db.execute("CREATE TABLE account AS SELECT 0 AS balance")
             synod.Barrier(db).create_table()
 
@@ -301,6 +308,51 @@ class Sqlite(unittest.TestCase):
         self.assertIn((statuses, self.debits()), [(set(), 0), ({"in doubt"}, 1)])
 
     @with_every_library
+    async def test_no_duplicate_runs_beside_a_callback_that_has_rolled_back_in_sql(self):
+        def duplicate():
+            with self.transaction() as db:
+                synod.Barrier(db).action(request("action"), lambda: db.execute(DEBIT) and None)
+
+        for statement in ("ROLLBACK", "/* again */ rollback transaction;"):
+            self.setUp()
+            with contextlib.suppress(RuntimeError, sqlite3.OperationalError):
+                await self.send("action", [statement, duplicate, DEBIT, "commit"])
+            await self.send("action", [DEBIT])
+            self.assertEqual(self.debits(), 1)
+
+    @with_every_library
+    async def test_a_callback_can_roll_back_to_its_own_savepoint(self):
+        script = ["SAVEPOINT own", DEBIT, "ROLLBACK TO own", "SELECT '; ROLLBACK'", DEBIT, "commit", DEBIT]
+        self.assertEqual([await self.send("action", script) for _ in range(2)], [200, 200])
+        self.assertEqual(self.debits(), 2)
+
+    @with_every_library
+    async def test_a_cancelled_callback_is_undone_even_if_the_service_then_commits(self):
+        for scope in (anyio.CancelScope, Interruption) if "sync" in self.library else ():
+            self.setUp()
+            async with self.service() as service:
+                with scope() as cancelled:
+                    script = [DEBIT, cancelled.cancel, anyio.sleep_forever]
+                    await service.barrier.action(request("action"), service.callback(script))
+            self.assertTrue(cancelled.cancelled_caught)
+            self.assertEqual([self.debits(), await self.send("action", [DEBIT]), self.debits()], [0, 200, 1])
+
+    def test_workers_that_start_together_all_find_the_tables(self):
+        def start(autocommit):
+            with contextlib.closing(self.connect(autocommit)) as db:
+                together.wait()
+                synod.Barrier(db).create_table()
+                db.commit()
+
+        together = threading.Barrier(4)
+        for autocommit in (False, True) * 3:
+            self.drop_tables()
+            with ThreadPoolExecutor(4) as workers:
+                list(workers.map(start, [autocommit] * 4))
+            with self.transaction() as db:
+                self.assertEqual(synod.Barrier(db).action(request("action"), dict).status, 200)
+
+    @with_every_library
     async def test_a_callback_that_rolls_back_and_declines_is_refused(self):
         if self.library != "asyncpg":
             refused = await self.send("action", [DEBIT, "rollback", synod.Decline()])
@@ -402,6 +454,71 @@ class Postgres(Sqlite):
         db = await asyncpg.connect(host=self.directory, user="test", database="postgres")
         await db.execute("BEGIN")
         return db
+
+    @with_every_library
+    async def test_a_callback_that_loses_its_connection_runs_again(self):
+        def disconnect():
+            with self.transaction() as db:
+                db.execute(
+                    "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity "
+                    "WHERE state = 'idle in transaction'"
+                )
+
+        for ending in (TimeoutError(), DEBIT):
+            self.setUp()
+            with contextlib.suppress(Exception):
+                await self.send("action", [DEBIT, disconnect, ending])
+            self.assertEqual([self.debits(), await self.send("action", [DEBIT]), self.debits()], [0, 200, 1])
+
+    @with_every_library
+    async def test_a_callback_that_continues_after_a_failed_commit_pays_once(self):
+        async def asynchronous():
+            with contextlib.suppress(Exception):
+                await settled(service.do("commit"))
+            await settled(service.do("rollback"))
+            await service.callback([duplicate, DEBIT, "commit"])()
+
+        def blocking():
+            with contextlib.suppress(Exception):
+                service.do("commit")
+            service.callback(["rollback", duplicate, DEBIT, "commit"])()
+
+        def duplicate():
+            with self.transaction() as db:
+                synod.Barrier(db).action(request("action"), lambda: db.execute(DEBIT) and None)
+
+        with self.transaction() as db:
+            db.execute("ALTER TABLE account ADD id int DEFAULT 1 UNIQUE INITIALLY DEFERRED")
+        with contextlib.suppress(RuntimeError):
+            async with self.service() as service:
+                script = ["INSERT INTO account VALUES (0)", asynchronous if service.is_async else blocking]
+                await settled(service.barrier.action(request("action"), service.callback(script)))
+        self.assertEqual(self.debits(), 1)
+
+    @with_every_library
+    async def test_a_cancellation_during_a_statement_is_not_replaced_by_another_error(self):
+        for scope in (anyio.CancelScope, Interruption) if "sync" in self.library else ():
+            self.setUp()
+            service = Service(await self.open())
+            with scope() as cancelled:
+                cancel_soon = functools.partial(asyncio.get_running_loop().call_later, 0.05, cancelled.cancel)
+                script = [DEBIT, cancel_soon, "SELECT pg_sleep(1)", anyio.sleep_forever]
+                await service.barrier.action(request("action"), service.callback(script))
+            await service.db.close()
+            self.assertTrue(cancelled.cancelled_caught)
+            self.assertEqual([await self.send("action", [DEBIT]), self.debits()], [200, 1])
+
+    @with_every_library
+    async def test_a_connection_keeps_no_lock_after_its_transaction(self):
+        for script in ([DEBIT], [synod.Decline()], ["SELECT 1 / 0"], ["ROLLBACK"], ["commit", KeyError()]):
+            self.setUp()
+            async with self.service() as service:
+                with contextlib.suppress(Exception):
+                    await settled(service.barrier.action(request("action"), service.callback(script)))
+                await settled(service.do("rollback"))
+                with self.transaction() as db:
+                    locks = db.execute("SELECT * FROM pg_locks WHERE locktype = 'advisory'").fetchall()
+            self.assertEqual(locks, [])
 
     def test_a_snapshot_from_before_a_row_was_pruned_runs_nothing(self):
         import psycopg

@@ -12,9 +12,10 @@ import warnings
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
+import anyio
 import synod
 import test_client
-from cluster import TIMEOUT, serve, until
+from cluster import TIMEOUT, Interruption, serve, until
 from test_client import bank, increment
 
 NAMES = ["ann", "bob", "cy", "di"]
@@ -207,6 +208,26 @@ class Asyncio(Case):
                 await asyncio.wait([reader], timeout=10)
                 self.assertTrue(reader.cancelled())
                 self.assertEqual(await session.get("bob"), b"bob")
+
+        self.runner.run(main())
+
+    def test_a_cancellation_at_any_moment_ends_the_call_and_leaves_no_claim(self):
+        async def cancel_after(turns, scope):
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            scope.cancel()
+
+        async def main():
+            for scope in (anyio.CancelScope, Interruption):
+                for turns in [*range(40), 2_000]:
+                    await self.client.close()
+                    with scope() as cancelled:
+                        canceller = asyncio.create_task(cancel_after(turns, cancelled))
+                        async with self.client.lock("anyio", ttl=TIMEOUT):
+                            await asyncio.sleep(TIMEOUT)
+                    await canceller
+                    self.assertTrue(cancelled.cancelled_caught, (scope, turns))
+                    self.assertEqual(self.db.lock_holders("anyio"), [], (scope, turns))
 
         self.runner.run(main())
 

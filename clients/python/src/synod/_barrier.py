@@ -14,30 +14,49 @@ row runs only if it began after the horizon. Both times come from Synod, and eve
 same one, so no clock can cause a second execution.
 """
 
+import contextlib
 import inspect
 import json
 import logging
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ._blocking import blocking
 from ._callbacks import completed
+from ._cancellation import uninterrupted
 from ._database import ROLLED_BACK, database_of, settled
+
+T = TypeVar("T")
 
 # Length above which a key or the name of a transaction is refused. Synod's own are much shorter.
 NAME_LENGTH_MAX = 1024
+# Seconds for which an `AsyncBarrier` cleans up after a callback, and so delays a cancellation. After that, it
+# raises `TimeoutError` or the cancellation, and the service rolls back.
+CLEANUP_TIMEOUT = 10.0
 
-SCHEMA = [
-    """CREATE TABLE IF NOT EXISTS synod_barrier (
-        name TEXT PRIMARY KEY, state TEXT NOT NULL, pending TEXT, data TEXT NOT NULL,
-        kind TEXT NOT NULL, began_ms BIGINT, cluster TEXT, saga BIGINT, floor BIGINT)""",
-    """CREATE INDEX IF NOT EXISTS synod_unfinished ON synod_barrier (kind)
-        WHERE state = 'prepared' OR pending IS NOT NULL""",
-    "CREATE TABLE IF NOT EXISTS synod_barrier_horizons (kind TEXT PRIMARY KEY, began_ms BIGINT NOT NULL)",
-    "INSERT INTO synod_barrier_horizons VALUES ('saga', -1), ('transaction', -1) ON CONFLICT DO NOTHING",
-]
+TABLE = """CREATE TABLE IF NOT EXISTS synod_barrier (
+    name TEXT PRIMARY KEY, state TEXT NOT NULL, pending TEXT, data TEXT NOT NULL,
+    kind TEXT NOT NULL, began_ms BIGINT, cluster TEXT, saga BIGINT, floor BIGINT)"""
+INDEX = """CREATE INDEX IF NOT EXISTS synod_unfinished ON synod_barrier (kind)
+    WHERE state = 'prepared' OR pending IS NOT NULL"""
+HORIZONS = """CREATE TABLE IF NOT EXISTS synod_barrier_horizons (
+    kind TEXT PRIMARY KEY, began_ms BIGINT NOT NULL)"""
+FIRST_HORIZONS = """INSERT INTO synod_barrier_horizons VALUES ('saga', -1), ('transaction', -1)
+    ON CONFLICT DO NOTHING"""
+
+SCHEMA = [TABLE, INDEX, HORIZONS, FIRST_HORIZONS]
+# PostgreSQL's `IF NOT EXISTS` fails if another worker is creating the same table, so the workers take turns.
+# It is one statement, because the lock must also last in autocommit mode. Even for an index that exists,
+# `CREATE INDEX` would block all requests.
+POSTGRES_SCHEMA = f"""DO $$ BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('synod_barrier', 0));
+    {TABLE};
+    {HORIZONS};
+    IF to_regclass(quote_ident(current_schema()) || '.synod_unfinished') IS NULL THEN {INDEX}; END IF;
+    BEGIN {FIRST_HORIZONS}; EXCEPTION WHEN serialization_failure THEN NULL; END;
+END $$"""
 
 logger = logging.getLogger("synod")
 
@@ -82,10 +101,11 @@ class AsyncBarrier:
 
     def __init__(self, connection: object) -> None:
         self._db = database_of(connection)
+        self._has_savepoint = False
 
     async def create_table(self) -> None:
         """Creates the tables `synod_barrier` and `synod_barrier_horizons`, unless they exist."""
-        for statement in SCHEMA:
+        for statement in [POSTGRES_SCHEMA] if await self._db.is_postgres() else SCHEMA:
             await self._db.execute(statement)
 
     async def action(self, headers: Headers, work: Callable[[], object]) -> Response:
@@ -224,6 +244,9 @@ class AsyncBarrier:
             raise RuntimeError(
                 "The connection is in autocommit mode. Begin a transaction before the barrier."
             )
+        if not row.pending and await self._db.is_excluded(subject.name, row.state):
+            # A callback has rolled its pending state back, and is still running.
+            return row._replace(pending="unknown")
         return row
 
     async def _check_known(self, subject: Subject, row: Row) -> Response | None:
@@ -234,7 +257,7 @@ class AsyncBarrier:
             return None
 
         query = "SELECT began_ms FROM synod_barrier_horizons WHERE kind = ?"
-        if self._db.is_postgres:
+        if await self._db.is_postgres():
             # A transaction with one snapshot could see the horizon from before the row was pruned. This
             # statement then fails.
             has_snapshot = "current_setting('transaction_isolation') <> 'read committed'"
@@ -251,20 +274,17 @@ class AsyncBarrier:
         self, subject: Subject, row: Row, state: str, callback: Callable[[Any], object]
     ) -> Response:
         """Passes a copy of the row's data to the callback, and stores the new state unless that fails."""
-        pending = row._replace(pending=state)
-        await self._store(subject.name, pending)
-        await self._db.savepoint()
         try:
-            async with self._db.guard():
-                result = await self._call(callback, json.loads(json.dumps(row.data)))
-            if self._db.ending == "rollback" or not await self._is_pending(subject.name):
-                raise RuntimeError(ROLLED_BACK)
-            await self._store(subject.name, Row(state, None, result if state == "acted" else row.data))
-            await self._db.keep()
+            result = await self._run(subject, row, state, callback)
         except BaseException as error:
-            if await self._db.undo():
-                await self._store(subject.name, row)
-            elif (unknown := await self._recover(subject, pending)) and isinstance(error, Exception):
+            try:
+                unknown = await self._clean_up(self._revert(subject, row, state, error))
+            except Exception:
+                # The database's own failure must not hide a cancellation.
+                if isinstance(error, Exception):
+                    raise
+                unknown = None
+            if unknown and isinstance(error, Exception):
                 logger.error("The callback for %s has failed: %s", subject.name, unknown.body, exc_info=error)
                 return unknown
             if isinstance(error, Decline):
@@ -272,7 +292,42 @@ class AsyncBarrier:
             if self._db.ending == "rollback":
                 error.add_note(ROLLED_BACK)
             raise
+
+        await self._clean_up(self._db.readmit())
         return Response(result if state == "acted" else {}, 200)
+
+    async def _run(self, subject: Subject, row: Row, state: str, callback: Callable[[Any], object]) -> object:
+        self._has_savepoint = False
+        self._db.ending = None
+        await self._store(subject.name, row._replace(pending=state))
+        await self._db.savepoint()
+        self._has_savepoint = True
+
+        await self._db.exclude(subject.name, row.state)
+        async with self._db.guard(subject.name):
+            result = await self._call(callback, json.loads(json.dumps(row.data)))
+        if self._db.ending == "rollback" or not await self._is_pending(subject.name):
+            raise RuntimeError(ROLLED_BACK)
+
+        await self._store(subject.name, Row(state, None, result if state == "acted" else row.data))
+        await self._db.keep()
+        return result
+
+    async def _revert(self, subject: Subject, row: Row, state: str, error: BaseException) -> Response | None:
+        """Undoes a failed `_run`. Returns an error unless it is certain that it has had no effect."""
+        try:
+            if not self._has_savepoint:
+                # No callback has run, and the transaction has usually failed.
+                with contextlib.suppress(Exception):
+                    await self._store(subject.name, row)
+            elif await self._db.undo():
+                await self._store(subject.name, row)
+            # Otherwise the connection is lost, and only a refusal has something to store.
+            elif self._db.ending or not self._db.has_complete_guard or isinstance(error, Decline):
+                return await self._recover(subject, row._replace(pending=state))
+            return None
+        finally:
+            await self._db.readmit()
 
     async def _store_refusal(self, subject: Subject, state: str, response: Response) -> Response:
         """Makes a refusal final. Synod undoes nothing after it, so no duplicate may succeed."""
@@ -284,6 +339,9 @@ class AsyncBarrier:
     async def _call(self, callback: Callable[[Any], object], data: object) -> object:
         return completed(await settled(callback(data)))
 
+    async def _clean_up(self, cleanup: Coroutine[Any, Any, T]) -> T:
+        return await uninterrupted(cleanup, CLEANUP_TIMEOUT)
+
     async def _recover(self, subject: Subject, pending: Row) -> Response | None:
         """Locks the row again after a failed callback has ended the transaction.
 
@@ -293,7 +351,7 @@ class AsyncBarrier:
         row = await self._lock(subject)
         if row.pending:
             return half_done(subject.name)
-        if self._db.ending != "rollback":
+        if self._db.ending == "commit" or not self._db.has_complete_guard:
             # It has passed the guard, so it may have committed something without the pending state.
             await self._store(subject.name, pending)
             await self._db.commit()
@@ -318,6 +376,9 @@ class AsyncBarrier:
 class BlockingBarrier(AsyncBarrier):
     async def _call(self, callback: Callable[[Any], object], data: object) -> object:
         return completed(callback(data))
+
+    async def _clean_up(self, cleanup: Coroutine[Any, Any, T]) -> T:
+        return await cleanup
 
 
 class Barrier:

@@ -4,7 +4,9 @@ All methods are coroutines, which never suspend on a blocking connection. No lib
 service uses it.
 
 A callback that rolls back removes the barrier's record of it. If it then continued, it could commit changes
-that the barrier knows nothing about. No SQL prevents that, so each library has a guard of its own.
+that the barrier knows nothing about. No SQL prevents that, so each library has a guard of its own. psycopg
+and asyncpg have no hook for statements. With them, the session holds an advisory lock, which outlasts a
+rollback and keeps other requests away until the barrier has recorded the doubt.
 """
 
 import contextlib
@@ -16,23 +18,32 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal
 
+from ._cancellation import uninterrupted
 from ._network import run
 
 ROLLED_BACK = (
-    "The callback has rolled back the barrier's transaction, so it cannot continue. Use a savepoint to "
-    "recover from an error."
+    "A callback cannot continue after a rollback of the barrier's transaction. Use a savepoint to recover "
+    "from an error."
 )
+
+# The advisory lock of a row in one state. A pooler can leave it on another connection after a callback's
+# commit, where it then blocks no later state.
+LOCK = "hashtextextended(concat(current_schema(), ' ', CAST(? AS text), ' ', CAST(? AS text)), 0)"
+COMMENT_OR_LITERAL = re.compile(r"""--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"|(\$\w*\$).*?\1""", re.DOTALL)
+ROLLBACK = re.compile(r"(^|;)\s*(ROLLBACK|ABORT)\b(?![^;]*\bTO\b)", re.IGNORECASE)
 
 
 class Database(ABC):
     """A connection with an open transaction. Statements have `?` for their parameters."""
 
-    is_postgres = True
+    has_complete_guard = True
+    """True if the guard sees every way in which a callback can end the transaction."""
     ending: Literal["commit", "rollback"] | None = None
     """How the guard saw the latest callback end the transaction. Nothing can commit after "rollback"."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+        self._held: tuple[str, str] | None = None
 
     @abstractmethod
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]: ...
@@ -40,9 +51,35 @@ class Database(ABC):
     @abstractmethod
     async def in_transaction(self) -> bool: ...
 
-    def guard(self) -> AbstractAsyncContextManager[None]:
-        """Keeps the callback in this block from committing anything after a rollback."""
+    async def is_postgres(self) -> bool:
+        return True
+
+    def guard(self, name: str) -> AbstractAsyncContextManager[None]:
+        """Keeps the callback for this row from committing anything after a rollback."""
         return contextlib.nullcontext()
+
+    async def exclude(self, name: str, state: str) -> None:
+        """Keeps other sessions from a row until `readmit`, unless the guard makes that needless."""
+        if not self.has_complete_guard:
+            self._held = name, state
+            await self.execute(f"SELECT pg_advisory_lock({LOCK})", name, state)
+
+    async def is_excluded(self, name: str, state: str) -> bool:
+        if not await self.is_postgres():
+            return False
+        [(is_free,)] = await self.execute(f"SELECT pg_try_advisory_xact_lock_shared({LOCK})", name, state)
+        return not is_free
+
+    async def readmit(self) -> None:
+        held = self._held
+        self._held = None
+        try:
+            if held:
+                await self.execute(f"SELECT pg_advisory_unlock({LOCK})", *held)
+        except BaseException:
+            # The connection must not return to a pool with the lock.
+            await settled(getattr(self.connection, "terminate", self.connection.close)())
+            raise
 
     async def savepoint(self) -> None:
         await self.execute("SAVEPOINT synod_barrier")
@@ -87,10 +124,11 @@ class Driver(Database):
 class Sqlite(Driver):
     """`sqlite3` or `aiosqlite`."""
 
-    is_postgres = False
+    async def is_postgres(self) -> bool:
+        return False
 
     @contextlib.asynccontextmanager
-    async def guard(self) -> AsyncIterator[None]:
+    async def guard(self, name: str) -> AsyncIterator[None]:
         # The `interrupt` of aiosqlite is a coroutine, which a trace callback cannot await.
         native = getattr(self.connection, "_conn", self.connection)
         previous = ""
@@ -107,22 +145,26 @@ class Sqlite(Driver):
             if self.ending == "rollback":
                 native.interrupt()
 
-        self.ending = None
-        await settled(self.connection.set_trace_callback(before_statement))
-        try:
-            yield
-        finally:
+        async def remove() -> None:
             await settled(self.connection.set_trace_callback(None))
             observe()
 
+        try:
+            await settled(self.connection.set_trace_callback(before_statement))
+            yield
+        finally:
+            await (remove() if native is self.connection else uninterrupted(remove()))
+
 
 class Psycopg(Driver):
+    has_complete_guard = False
+
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
         return await super().execute(statement.replace("?", "%s"), *parameters)
 
     @contextlib.asynccontextmanager
-    async def guard(self) -> AsyncIterator[None]:
-        # There is no hook for statements, so the connection's `rollback` stops at the savepoint instead.
+    async def guard(self, name: str) -> AsyncIterator[None]:
+        # The connection's `rollback` stops at the savepoint instead.
         original = self.connection.rollback
 
         async def rollback() -> None:
@@ -138,7 +180,9 @@ class Psycopg(Driver):
 
 
 class Asyncpg(Database):
-    """It needs no guard, because a transaction inside another one is a savepoint."""
+    """It has no `rollback` to guard, and a transaction inside another one is a savepoint."""
+
+    has_complete_guard = False
 
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
         return [tuple(row) for row in await self.connection.fetch(numbered(statement, "$"), *parameters)]
@@ -164,21 +208,39 @@ class SqlAlchemy(Database):
 
     async def in_transaction(self) -> bool:
         core = await self._core()
-        self.is_postgres = core.dialect.name == "postgresql"
         return has_transaction(core.connection.driver_connection)
 
+    async def is_postgres(self) -> bool:
+        return bool((await self._core()).dialect.name == "postgresql")
+
     @contextlib.asynccontextmanager
-    async def guard(self) -> AsyncIterator[None]:
-        from sqlalchemy import event
+    async def guard(self, name: str) -> AsyncIterator[None]:
+        from sqlalchemy import event, text
+
+        pending = text("SELECT 1 FROM synod_barrier WHERE name = :name AND pending IS NOT NULL")
+        is_commit_verified = False
 
         def on_commit(*_: object) -> None:
             self.ending = self.ending or "commit"
 
+        def observe(core: Any) -> None:
+            """Notices a commit by an SQL statement, which causes no event."""
+            is_open = self.ending is None and not core.closed and not core.invalidated
+            if is_open and not has_transaction(core.connection.driver_connection):
+                on_commit()
+
         def on_rollback(*_: object) -> None:
             self.ending = self.ending or "rollback"
 
-        def before_statement(*_: object) -> None:
-            if self.ending == "rollback":
+        def before_statement(core: Any, _cursor: object, statement: str, *_: object) -> None:
+            nonlocal is_commit_verified
+            observe(core)
+            if self.ending == "commit" and not is_commit_verified:
+                # A commit that fails is a rollback.
+                is_commit_verified = True
+                if not core.execute(pending, {"name": name}).all():
+                    self.ending = "rollback"
+            if self.ending == "rollback" or rolls_back(statement):
                 raise RuntimeError(ROLLED_BACK)
 
         with contextlib.ExitStack() as listeners:
@@ -191,7 +253,6 @@ class SqlAlchemy(Database):
             def on_begin(_session: object, _transaction: object, core: object) -> None:
                 listen(core, "before_cursor_execute", before_statement)
 
-            self.ending = None
             core = await self._core()
             listen(core, "commit", on_commit)
             listen(core, "rollback", on_rollback)
@@ -199,7 +260,10 @@ class SqlAlchemy(Database):
             if self._is_session:
                 # A session takes another connection for each transaction.
                 listen(getattr(self.connection, "sync_session", self.connection), "after_begin", on_begin)
-            yield
+            try:
+                yield
+            finally:
+                observe(core)
 
     async def savepoint(self) -> None:
         # Unlike the SQL statement, this also covers the objects that a session has not flushed.
@@ -252,6 +316,11 @@ def has_transaction(native: Any) -> bool:
     if hasattr(native, "is_in_transaction"):
         return bool(native.is_in_transaction())
     return bool(native.info.transaction_status)
+
+
+def rolls_back(statements: str) -> bool:
+    """True if SQL would roll back the whole transaction, and not only to a savepoint."""
+    return bool(ROLLBACK.search(COMMENT_OR_LITERAL.sub(" ", statements)))
 
 
 def numbered(statement: str, prefix: str) -> str:

@@ -97,7 +97,8 @@ async def hold(
         has_failed = False
     finally:
         lock._is_lost = True
-        await claim.release(transport, has_failed, now() + min(claim.ttl, transport.timeout))
+        deadline = now() + min(claim.ttl, transport.timeout)
+        await transport.network.clean_up(claim.release(transport, has_failed, deadline))
 
 
 def lock_path(name: str) -> str:
@@ -124,7 +125,7 @@ async def acquire(transport: Transport, name: str, body: dict[str, Any], deadlin
                 continue
             # An interrupted request may have made a claim, which would block others until it expires.
             if claim.status or not isinstance(error, Exception):
-                await claim.withdraw(transport)
+                await transport.network.clean_up(claim.withdraw(transport))
             raise
 
 

@@ -23,6 +23,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 
 import httpcore2
 
+from ._cancellation import cancellable, uninterrupted
 from ._errors import Unavailable
 
 T = TypeVar("T")
@@ -58,6 +59,9 @@ class Network(Protocol):
         """Returns an address for each server with this name. The list is empty after an error."""
 
     async def sleep(self, seconds: float) -> None: ...
+
+    async def clean_up(self, cleanup: Coroutine[Any, Any, None]) -> None:
+        """Runs a coroutine to its end, even in a cancelled task. It needs a deadline of its own."""
 
     async def close(self) -> None:
         """Closes the idle connections."""
@@ -102,6 +106,9 @@ class BlockingNetwork:
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
+    async def clean_up(self, cleanup: Coroutine[Any, Any, None]) -> None:
+        await cleanup
+
     async def close(self) -> None:
         for connection in self._own_pool().drain():
             connection.close()
@@ -129,6 +136,10 @@ class AsyncNetwork:
             slots.release()
 
     async def exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
+        with cancellable():
+            return await self._exchange(request, deadline)
+
+    async def _exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
         origin = request.url.origin
         pool = self._own_pool()
         while (connection := pool.take(origin)) and connection.has_expired():
@@ -142,7 +153,7 @@ class AsyncNetwork:
                 async for chunk in response.aiter_stream():
                     append(body, chunk, deadline)
         except (Exception, asyncio.CancelledError):
-            await connection.aclose()
+            await uninterrupted(connection.aclose())
             raise
 
         if not pool.keep(origin, connection):
@@ -160,9 +171,15 @@ class AsyncNetwork:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
+    async def clean_up(self, cleanup: Coroutine[Any, Any, None]) -> None:
+        await uninterrupted(cleanup)
+
     async def close(self) -> None:
-        for connection in self._own_pool().drain():
-            await connection.aclose()
+        async def close_all() -> None:
+            for connection in self._own_pool().drain():
+                await connection.aclose()
+
+        await uninterrupted(close_all())
 
     def _own_pool(self) -> "AsyncPool":
         """Returns the pool of the running loop, because a connection works only in the loop that made it."""
