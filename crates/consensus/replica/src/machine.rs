@@ -50,6 +50,12 @@ pub trait StateMachine {
         Some(Versions::FIRST)
     }
 
+    /// Returns the cluster's version before the first entry of the log. It must be equal on all members and
+    /// in all releases, so only tests and simulations change it.
+    fn first_version(&self) -> u8 {
+        Versions::FIRST
+    }
+
     /// Tells the state machine the cluster's version, before each [`StateMachine::apply`].
     fn set_version(&mut self, _version: u8) {}
 

@@ -50,6 +50,11 @@ impl Default for Metadata {
 }
 
 impl Metadata {
+    /// Creates the metadata of an empty state.
+    pub fn empty(version: u8) -> Metadata {
+        Metadata { version, ..Metadata::default() }
+    }
+
     /// Creates the metadata of a lost state, of which only the position is known.
     pub(crate) fn at(SnapshotPoint { index, epoch, membership }: SnapshotPoint) -> Metadata {
         Metadata { applied: index, epoch, membership, ..Metadata::default() }

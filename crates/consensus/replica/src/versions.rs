@@ -15,15 +15,14 @@
 //!
 //! To change a format:
 //!
-//! 1. Increase [`Versions::SUPPORTED`]`.newest`, and describe the version in `docs/internals/formats.md`.
+//! 1. Increase [`Versions::SUPPORTED`]`.newest` if a release has that version already, and describe the change
+//!    in `docs/internals/formats.md`.
 //! 2. Let the data model require that version for a new command or field. Never change the requirement for
 //!    bytes that an earlier release could propose.
 //! 3. Make all other changes depend on the cluster's version: the effect of an old command
 //!    ([`Context::version`](crate::model::Context::version)), messages, and the member's own files
 //!    ([`Replica::version`](crate::Replica::version)). Keep reading the old formats.
 //! 4. Increase `oldest` only after a release that supports both versions.
-//!
-//! `tests/operations/next-release.patch` is an example.
 
 use bytes::Bytes;
 
@@ -59,8 +58,11 @@ impl Versions {
     /// the data of this version and all later ones.
     pub const FIRST: u8 = 3;
 
+    /// Version of the second release.
+    pub const SECOND: u8 = 4;
+
     /// Versions that this program supports.
-    pub const SUPPORTED: Versions = Versions { oldest: Versions::FIRST, newest: Versions::FIRST };
+    pub const SUPPORTED: Versions = Versions { oldest: Versions::FIRST, newest: Versions::SECOND };
 
     /// Checks that a program with these versions can read replicated metadata, which begin with the cluster's
     /// version.
@@ -89,7 +91,7 @@ pub(crate) fn raise(version: u8) -> Bytes {
 }
 
 /// Returns the new version if a log entry raises it.
-pub(crate) fn raised(entry: &[u8]) -> Option<u8> {
+pub fn raised(entry: &[u8]) -> Option<u8> {
     match entry {
         [RAISE, version] => Some(*version),
         _ => None,

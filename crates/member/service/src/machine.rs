@@ -45,6 +45,7 @@ pub struct ModelMachine<M> {
     /// Stored metadata of this member alone, kept so that it is written only on change.
     own: Bytes,
     staged: Staged,
+    first_version: u8,
     version: u8,
     is_answered: bool,
     required_version: fn(&Bytes) -> Option<u8>,
@@ -93,6 +94,7 @@ impl<M: DataModel> ModelMachine<M> {
             map,
             own: Bytes::new(),
             staged: Staged::default(),
+            first_version: Versions::FIRST,
             version: Versions::FIRST,
             is_answered: true,
             required_version: M::required_version,
@@ -102,6 +104,13 @@ impl<M: DataModel> ModelMachine<M> {
     /// Replaces [`DataModel::required_version`], so that a simulation can run releases with other commands.
     pub fn emulate_release(&mut self, required_version: fn(&Bytes) -> Option<u8>) {
         self.required_version = required_version;
+    }
+
+    /// Replaces [`StateMachine::first_version`], so that a test or a simulation needs no upgrade to get new
+    /// formats.
+    #[must_use]
+    pub fn with_first_version(self, version: u8) -> Self {
+        ModelMachine { first_version: version, version, ..self }
     }
 
     /// The data models with all applied commands.
@@ -175,6 +184,10 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
 
     fn required_version(&self, command: &Bytes) -> Option<u8> {
         (self.required_version)(&Allotment::split(command.clone()).1)
+    }
+
+    fn first_version(&self) -> u8 {
+        self.first_version
     }
 
     fn set_version(&mut self, version: u8) {

@@ -228,7 +228,9 @@ pub(super) fn stored_metadata<S: StateMachine>(
     let stored = machine
         .metadata()
         .map_err(|error| StartError::Machine(format!("the state machine cannot be read: {error}")))?;
-    let Some(Stored { replicated, own }) = stored else { return Ok(Default::default()) };
+    let Some(Stored { replicated, own }) = stored else {
+        return Ok((Metadata::empty(machine.first_version()), LogStart::default()));
+    };
     versions.check(&replicated).map_err(|why| StartError::Foreign { what: why.to_string() })?;
     let decoded = Metadata::decode(replicated).and_then(|metadata| {
         let start = LogStart::decode(own)?;

@@ -355,7 +355,8 @@ impl<S: StateMachine> Replica<S> {
             && repair.rounds > ROUNDS_BEFORE_LOG
             && matches!(self.state.machine.stage(true, Bytes::new()), Ok(Ok(())))
         {
-            self.install_repaired(now, Metadata::default(), RepairSource::Log, out);
+            let empty = Metadata::empty(self.state.machine.first_version());
+            self.install_repaired(now, empty, RepairSource::Log, out);
         }
     }
 

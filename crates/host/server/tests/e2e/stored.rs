@@ -1,6 +1,6 @@
 //! Data directories and backups that earlier releases wrote. This release must find all data in them.
 //!
-//! `stored/` has a directory of samples for each release:
+//! `stored/` has a directory of samples for each cluster version. Those of version 3 are in `0.1`.
 //!
 //! | sample | contents |
 //! |---|---|
@@ -8,11 +8,12 @@
 //! | `log-only` | the same without a state, so that all commands are applied again, and a backup |
 //! | `groups` | the data directories of two groups, and their backup |
 //!
-//! This command writes the samples of a new release, and adds their digest to `stored/DIGESTS`. It never
-//! rewrites those of a listed release. If they can no longer be read, neither can the data of its users.
+//! This command writes the samples of the newest version, and puts their digest into `stored/DIGESTS`. It
+//! never rewrites those of a released version. If they can no longer be read, neither can the data of its
+//! users.
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test --workspace --test e2e stored
+//! SYNOD_BLESS=1 cargo test --workspace --test e2e the_samples_of
 //! ```
 
 mod models;
@@ -27,8 +28,11 @@ use sha2::{Digest, Sha256};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_replica::Versions;
 use synod_server::{Founders, PROTOCOLS, restore_snapshot, verify_snapshot};
 
+/// Newest cluster version that was released. Its samples and all earlier ones are never written again.
+const RELEASED_VERSION: u8 = Versions::FIRST;
 const SEGMENT_BYTES: u64 = 64 << 10;
 const BACKUP: &str = "backup.snapshot";
 
@@ -36,9 +40,9 @@ pub(crate) fn stored() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/stored")
 }
 
-/// Name of this release: its version without the last number, which never changes a format.
-pub(crate) fn release() -> &'static str {
-    env!("CARGO_PKG_VERSION").rsplit_once('.').expect("three numbers").0
+/// Returns the name of the directory with the samples of the newest cluster version.
+pub(crate) fn release() -> String {
+    format!("version-{}", Versions::SUPPORTED.newest)
 }
 
 pub(crate) fn member(protocol: &str) -> Cluster {
@@ -81,6 +85,7 @@ fn write_member(protocol: &str, value_bytes: usize, sample: &Path, on_filled: im
     fs::create_dir_all(sample).expect("a directory");
     let mut cluster = member(protocol);
     cluster.up(0);
+    await_newest_version(&cluster.endpoint(0));
     models::fill(&cluster, value_bytes);
     models::record(&cluster, sample);
     on_filled(&cluster);
@@ -91,10 +96,20 @@ fn write_member(protocol: &str, value_bytes: usize, sample: &Path, on_filled: im
 fn write_groups(sample: &Path) {
     fs::create_dir_all(sample).expect("a directory");
     let ([first, second], [endpoint, _]) = divided_with(|config| config.segment_size = SEGMENT_BYTES);
+    await_newest_version(&endpoint);
     commit(&endpoint, &transfer());
     save(&endpoint, &sample.join(BACKUP));
     keep_directory(first, &sample.join("first"));
     keep_directory(second, &sample.join("second"));
+}
+
+fn await_newest_version(endpoint: &str) {
+    until("the newest version", || (version_of(endpoint)? == Versions::SUPPORTED.newest).then_some(()));
+}
+
+fn version_of(endpoint: &str) -> Option<u8> {
+    let status = crate::client::exchange(endpoint, "GET", "/status", &[], "")?.json();
+    status["format-version"].as_u64()?.try_into().ok()
 }
 
 fn keep_directory(mut cluster: Cluster, target: &Path) {
@@ -167,22 +182,34 @@ fn digest(samples: &Path) -> String {
     hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Replaces the samples of the newest version, and their line in the list of digests.
+fn bless(digests: &Path) {
+    let is_released = Versions::SUPPORTED.newest <= RELEASED_VERSION;
+    assert!(!is_released, "Released samples are never replaced. A new format needs a new cluster version.");
+    let samples = stored().join(release());
+    if samples.exists() {
+        fs::remove_dir_all(&samples).expect("removed");
+    }
+    write_samples(&samples, PROTOCOLS);
+
+    let listed = fs::read_to_string(digests).expect("a file");
+    let prefix = format!("{} ", release());
+    let earlier = String::from_iter(listed.split_inclusive('\n').filter(|line| !line.starts_with(&prefix)));
+    fs::write(digests, format!("{earlier}{prefix}{}\n", digest(&samples))).expect("written");
+}
+
 #[test]
 fn the_samples_of_every_release_are_unchanged_and_readable() {
     let fuzzer_seed = stored().with_file_name("etcd").join("synod.snapshot");
-    let mut digests = fs::read_to_string(stored().join("DIGESTS")).expect("a file");
-    if !digests.lines().any(|line| line.split(' ').next() == Some(release())) {
-        assert!(
-            std::env::var_os("SYNOD_BLESS").is_some(),
-            "Write the samples of this release: SYNOD_BLESS=1 cargo test --workspace --test e2e stored"
-        );
-        let samples = stored().join(release());
-        fs::create_dir(&samples).expect("samples are never overwritten");
-        write_samples(&samples, PROTOCOLS);
+    if std::env::var_os("SYNOD_BLESS").is_some() {
+        bless(&stored().join("DIGESTS"));
         write_fuzzer_seed(&fuzzer_seed);
-        digests += &format!("{} {}\n", release(), digest(&samples));
-        fs::write(stored().join("DIGESTS"), &digests).expect("written");
     }
+    let digests = fs::read_to_string(stored().join("DIGESTS")).expect("a file");
+    assert!(
+        digests.lines().any(|line| line.split(' ').next() == Some(&release())),
+        "Write the samples of the new version: SYNOD_BLESS=1 cargo test --workspace --test e2e the_samples_of"
+    );
 
     for line in digests.lines() {
         let (release, expected) = line.split_once(' ').expect("a release and a digest");
@@ -192,6 +219,28 @@ fn the_samples_of_every_release_are_unchanged_and_readable() {
     }
     let (cluster, _) = restored("raft", &fuzzer_seed);
     assert_eq!(get_surely(&cluster.endpoint(0), "b"), Some("1".into()));
+}
+
+#[test]
+fn a_new_cluster_reaches_the_newest_version_by_itself() {
+    let cluster = Cluster::start(3);
+    (0..3).for_each(|member| await_newest_version(&cluster.endpoint(member)));
+}
+
+#[test]
+fn the_data_of_the_first_release_keeps_its_version_until_the_upgrade_is_finalized() {
+    let sample = stored().join("0.1/log-only");
+    let mut cluster = member("raft");
+    copy(&sample.join("data"), &cluster.configs[0].data_dir);
+    cluster.up(0);
+    models::verify(&cluster, &sample);
+    let endpoint = cluster.endpoint(0);
+    assert_eq!(version_of(&endpoint), Some(Versions::FIRST));
+
+    let finalize = || crate::client::ask(&endpoint, "POST", "/v1/upgrade/finalize", &[], "");
+    until("the upgrade is finalized", || (finalize().status == 200).then_some(()));
+    assert_eq!(version_of(&endpoint), Some(Versions::SUPPORTED.newest));
+    assert_contents(&mut cluster, &sample);
 }
 
 #[test]

@@ -126,7 +126,8 @@ pub fn restore_etcd(
     machine.reset_checksum()?;
     skip.revisions(machine)?;
     // The state counts as the first entry of the new cluster's log.
-    bootstrap_together(machine, Metadata { applied: Index(1), ..Metadata::default() })?;
+    let metadata = Metadata { applied: Index(1), ..Metadata::empty(Versions::SUPPORTED.newest) };
+    bootstrap_together(machine, metadata)?;
     Ok(first_member(protocol, FIRST_MEMBER, new))
 }
 

@@ -16,6 +16,8 @@ use synod_replica::{Change, ClientError, Request};
 
 /// Factor of the timeout of calls between groups. The other group needs a quorum up to three times.
 const TIMEOUT_FACTOR: u32 = 3;
+/// Number of times in an election timeout that a leader checks if it can finalize by itself.
+const CHECKS_PER_ELECTION_TIMEOUT: u32 = 20;
 
 /// Upgrades that are finalized without an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,11 +178,23 @@ impl Job for Finalizer {
                 return Poll::Ready(());
             }
 
-            ready!(cx.until(self.due));
-            self.due = cx.now + cx.config.election_timeout;
+            if !cx.conditions.is_leader {
+                cx.wake_on_leader_change();
+                return Poll::Pending;
+            }
+
             // An older state may lack some of the groups.
             let is_current = cx.replica.readiness() == synod_replica::Readiness::Ready;
-            self.attempt = (cx.conditions.is_leader && is_current).then(|| Finalization::new(cx));
+            if !is_current || check_members(cx, cx.replica.newest_version()).is_err() {
+                // The first clients of a new cluster should already find its new formats.
+                let _ = cx.applied(cx.replica.applied().next());
+                cx.wake_at(cx.now + cx.config.election_timeout / CHECKS_PER_ELECTION_TIMEOUT);
+                return Poll::Pending;
+            }
+
+            ready!(cx.until(self.due));
+            self.due = cx.now + cx.config.election_timeout;
+            self.attempt = Some(Finalization::new(cx));
         }
     }
 }

@@ -14,7 +14,7 @@ use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::DataModel;
 use synod_replica::{
-    Bootstrap, Input, LogProtocol, Notice, Outbox, Outcome, Replica, Reply, Request, WallTime,
+    Bootstrap, Input, LogProtocol, Notice, Outbox, Outcome, Replica, Reply, Request, Versions, WallTime,
 };
 
 use crate::ModelMachine;
@@ -47,6 +47,7 @@ pub(super) struct Cluster<M: DataModel> {
     isolated: Option<usize>,
     /// Members that have installed a snapshot.
     pub(super) installed: Vec<usize>,
+    first_version: u8,
 }
 
 impl<M: DataModel> Cluster<M> {
@@ -61,6 +62,11 @@ impl<M: DataModel> Cluster<M> {
 
     /// Starts one member on each empty map.
     pub(super) fn on(protocol: &str, maps: Vec<AnyMap>) -> Self {
+        Cluster::with_version(protocol, maps, Versions::SUPPORTED.newest)
+    }
+
+    /// Same as [`Cluster::on`], for a cluster that begins with this version of the shared formats.
+    pub(super) fn with_version(protocol: &str, maps: Vec<AnyMap>, first_version: u8) -> Self {
         let count = maps.len();
         let member = |map| Member {
             replica: None,
@@ -77,6 +83,7 @@ impl<M: DataModel> Cluster<M> {
             replies: Vec::new(),
             isolated: None,
             installed: Vec::new(),
+            first_version,
         };
         (0..count).for_each(|at| cluster.start_as(at, Bootstrap::Found));
         cluster
@@ -92,6 +99,7 @@ impl<M: DataModel> Cluster<M> {
         (config.bootstrap, config.nonce, config.limits.segment_bytes) = (bootstrap, self.number, 4096);
         let Member { replica, map, disk, out, .. } = &mut self.members[at];
         let machine = ModelMachine::open(map.take().expect("it is down")).expect("the state is intact");
+        let machine = machine.with_first_version(self.first_version);
         *replica = Some(Replica::start(self.protocol, config, disk, machine, self.now, out).expect("starts"));
         self.settle();
         self.connect(at);

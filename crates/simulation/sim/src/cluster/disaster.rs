@@ -3,6 +3,7 @@
 use super::Cluster;
 use super::clocks::true_time;
 use super::node::{Fate, Membership};
+use super::releases::first_version;
 use crate::engine::queue::Due;
 use synod_keyspaces::Secret;
 use synod_protocols::Rng;
@@ -31,7 +32,8 @@ impl Cluster<'_> {
         assert!(!node.is_up() && node.fate == Fate::Survivor, "the survivor is stranded and stopped");
         let old = node.identity.as_ref().expect("it has run");
         let map = node.map.copy();
-        let machine = Machine::open(map.open().expect("the copy has space"))?;
+        let machine = Machine::open(map.open().expect("the copy has space"))?
+            .with_first_version(first_version(self.run.script));
         let keys = (Digits([0xfe; 32]), Secret([rng.next(), rng.next()]));
         let skip = Skip { clock: true_time(self.run.now), bump: Some(RevisionBump::Clock) };
         let (identity, mut salvaged) = recover(

@@ -312,7 +312,9 @@ impl Node {
                 false => StartError::Machine(error.to_string()),
             })?;
         let digest = self.map.digest();
-        let mut machine = Machine::open(map).map_err(|error| StartError::Machine(error.to_string()))?;
+        let mut machine = Machine::open(map)
+            .map_err(|error| StartError::Machine(error.to_string()))?
+            .with_first_version(super::releases::first_version(script));
         self.release.emulate(&mut machine);
         machine.store_mut().record_events(self.group == 0 && script.needs_all_changes());
         let local = self.state.clock.at(now);

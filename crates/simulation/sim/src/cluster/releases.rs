@@ -15,6 +15,11 @@ pub(crate) const NEXT_VERSION: u8 = Versions::SUPPORTED.newest + 1;
 pub(crate) static NEXT_COMMAND: LazyLock<Bytes> =
     LazyLock::new(|| alarms::Command::Alarm { member: NodeId(u64::MAX), is_raised: false }.to_log());
 
+/// Returns the version with which a cluster begins. An upgrade also covers the formats of earlier releases.
+pub(crate) fn first_version(script: &Script) -> u8 {
+    if script.apis.contains(&Api::Upgrades) { Versions::FIRST } else { Versions::SUPPORTED.newest }
+}
+
 /// The release that is installed on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {

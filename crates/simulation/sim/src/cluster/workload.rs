@@ -116,7 +116,7 @@ impl Workloads {
         Workloads {
             all: all.into_iter().map(Some).collect(),
             running: None,
-            log: Metadata::default(),
+            log: Metadata::empty(super::releases::first_version(script)),
             store: (script.users > 0).then(open),
         }
     }
@@ -184,8 +184,10 @@ impl Cluster<'_> {
                 continue;
             }
             log.applied = entry.index;
-            if let Payload::Command(envelope) = entry.payload
-                && let Ok((sender, command)) = dedup::open(envelope.clone())
+            let Payload::Command(envelope) = entry.payload else { continue };
+            if let Some(version) = synod_replica::versions::raised(&envelope) {
+                log.version = log.version.max(version);
+            } else if let Ok((sender, command)) = dedup::open(envelope.clone())
                 && log.dedup.admit(sender) == Verdict::Apply
             {
                 log.time = log.time.followed_by(dedup::stamped(&envelope));
@@ -197,9 +199,10 @@ impl Cluster<'_> {
     }
 
     fn on_command(&mut self, index: Index, time: WallTime, command: Bytes) {
-        let mut context = Context { index, time, ..Context::default() };
+        let mut context = Context { index, time, version: self.workloads.log.version, ..Context::default() };
         if let Some(store) = &mut self.workloads.store {
             if command.first().is_some_and(|tag| synod_etcd::Store::TAGS.contains(tag)) {
+                store.set_version(context.version);
                 store.apply(index, time, command.clone()).expect("memory does not fail");
             }
             context.cluster.users_revision = store.users().checked();

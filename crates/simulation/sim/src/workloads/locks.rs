@@ -194,6 +194,7 @@ impl Workload for LockWorkload {
         if is_foreign || !entry.first().is_some_and(|tag| Locks::TAGS.contains(tag)) {
             return;
         }
+        self.reference.set_version(logged.context.version);
         let response =
             self.reference.apply(index, logged.context.time, entry.clone()).expect("memory does not fail");
         if let Response::Locks(Ok(Some(status))) = &response

@@ -20,6 +20,7 @@ use super::Alarm;
 use super::{Etcd, mvcc};
 use crate::cluster::Cluster;
 use crate::cluster::node::{Node, record};
+use crate::cluster::releases::first_version;
 use crate::cluster::situations;
 use crate::host::map::SimMap;
 use crate::script::dice::pick;
@@ -156,7 +157,7 @@ impl Etcd {
         let stored = status.map_or(0, |status| status.log.committed.min(status.log.durable).0);
         let map = member.map.copy();
         let mut log = member.host.disk.copy();
-        let machine = Machine::open(map.open()?)?;
+        let machine = Machine::open(map.open()?)?.with_first_version(first_version(cluster.run.script));
         let revision = machine.store().revision().0;
         let secret = Secret([rng.next(), rng.next()]);
         let (identity, salvaged) = match decisions::recover(

@@ -86,6 +86,7 @@ impl Service for Keyspace {
 
     fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
         Machine::open(self.map.open().expect("its disk has no faults"))
+            .map(|machine| machine.with_first_version(synod_replica::Versions::SUPPORTED.newest))
     }
 
     fn crash(&mut self, rng: &mut Rng) {
