@@ -3,8 +3,10 @@
 //! Members, commands and the laboratory use it. They open the connections, with or without TLS, and set the
 //! timeouts.
 
+mod pool;
 mod refusal;
 
+pub use pool::Pool;
 pub use refusal::refusal;
 
 use bytes::{Bytes, BytesMut};

@@ -4,14 +4,10 @@ use crate::{Config, Error, Result};
 use http::Uri;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::{fmt, io, mem, process};
-use synod_http_client::http1::Connection;
+use std::{fmt, io};
+use synod_http_client::http1::{self, Connection};
 use synod_http_client::tcp;
 use synod_tls::{ClientFiles, Protocol, TlsError, open};
-use tokio::runtime::{self, Handle};
-
-/// Maximum number of idle connections. Additional ones are closed after their request.
-const IDLE_MAX: usize = 64;
 
 /// Address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +39,8 @@ pub(crate) struct Pool {
     /// Loaded for the first use, because most systems have hundreds of CAs.
     tls: OnceLock<std::result::Result<synod_tls::Client, TlsError>>,
     state: Mutex<State>,
+    /// Connections to the endpoint whose turn it is.
+    idle: http1::Pool<Endpoint>,
 }
 
 #[derive(Debug)]
@@ -51,10 +49,6 @@ struct State {
     turn: usize,
     /// The address of its name that is in use, so that all connections lead to one member.
     address: Option<SocketAddr>,
-    /// Connections to it. Each is used only in the runtime that drives it, because another may be blocked.
-    idle: Vec<(runtime::Id, Connection)>,
-    /// Id of the process that has opened them.
-    process: u32,
 }
 
 impl Pool {
@@ -66,8 +60,9 @@ impl Pool {
         let endpoints: Option<Vec<Endpoint>> =
             config.endpoints.iter().map(|address| Endpoint::parse(address)).collect();
         let endpoints = endpoints.filter(|endpoints| !endpoints.is_empty()).ok_or_else(invalid)?;
-        let state = Mutex::new(State { turn: 0, address: None, idle: Vec::new(), process: process::id() });
-        let pool = Pool { endpoints, files: config.tls.clone(), tls: OnceLock::new(), state };
+        let state = Mutex::new(State { turn: 0, address: None });
+        let idle = http1::Pool::default();
+        let pool = Pool { endpoints, files: config.tls.clone(), tls: OnceLock::new(), state, idle };
 
         if pool.files != ClientFiles::default() {
             if let Some(plain) = pool.endpoints.iter().find(|endpoint| !endpoint.is_secure) {
@@ -95,14 +90,14 @@ impl Pool {
             if self.endpoints[state.turn] == *failed {
                 state.turn = (state.turn + 1) % self.endpoints.len();
                 state.address = None;
-                state.idle.clear();
+                self.idle.close(|_| true);
             }
         }
         &self.endpoints[state.turn]
     }
 
     pub(crate) async fn connect(&self, to: &Endpoint) -> io::Result<Connection> {
-        if let Some(idle) = self.take_idle(to) {
+        if let Some(idle) = self.idle.take(to) {
             return Ok(idle);
         }
         let tls = to.is_secure.then(|| self.tls()).transpose()?;
@@ -119,18 +114,9 @@ impl Pool {
     }
 
     pub(crate) fn keep(&self, to: &Endpoint, connection: Connection) {
-        let mut state = self.state();
-        if self.endpoints[state.turn] == *to && state.idle.len() < IDLE_MAX {
-            state.idle.push((Handle::current().id(), connection));
+        if let Some(_turn) = self.state_of(to) {
+            self.idle.keep(to.clone(), connection);
         }
-    }
-
-    fn take_idle(&self, to: &Endpoint) -> Option<Connection> {
-        let mut state = self.state();
-        state.idle.retain(|(_, connection)| !connection.is_closed());
-        let current = Handle::current().id();
-        let position = state.idle.iter().rposition(|(runtime, _)| *runtime == current)?;
-        (self.endpoints[state.turn] == *to).then(|| state.idle.remove(position).1)
     }
 
     /// Returns the state if it is the turn of this endpoint.
@@ -144,12 +130,6 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.process != process::id() {
-            // After a fork, the parent still uses the sockets, so they must not even be shut down.
-            mem::forget(mem::take(&mut state.idle));
-            state.process = process::id();
-        }
-        state
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

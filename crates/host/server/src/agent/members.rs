@@ -2,37 +2,31 @@
 
 use super::{AgentConfig, AgentError, Shared};
 use crate::net::Account;
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 use synod_consul::agent::{Contact, Failure, Relay, RelayKind, Timing};
 use synod_consul::api::relayed;
-use synod_http_client::http1::{Answer, Connection, NoAnswer, Request};
+use synod_http_client::http1::{Answer, Connection, NoAnswer, Pool, Request};
 use synod_runtime::tls::{Client, Protocol, dial};
 use synod_service::member::sharing::Resource;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Maximum size of a response, in bytes. A larger one fails its request.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Size of a response above which its connection is closed, in bytes, because it would keep a large buffer.
 const REUSE_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of idle connections to a member. With more, the oldest is closed.
-const IDLE_MAX: usize = 64;
-/// Time after which an idle connection is not used again, because a firewall may have forgotten it.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum duration of a relayed request, which exceeds that of the longest blocking query.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// The connections to the members. A member is named by its address, with `https://` for TLS.
 pub(super) struct Members {
     tls: Option<Client>,
-    idle: RefCell<BTreeMap<String, Vec<Idle>>>,
+    idle: Pool<Route>,
 }
 
-struct Idle {
-    connection: Connection,
-    since: Instant,
+#[derive(PartialEq)]
+struct Route {
+    member: String,
     /// A member charges a connection to its last user, so heartbeats and each token have their own.
     credentials: Vec<String>,
 }
@@ -60,20 +54,17 @@ pub(super) fn authority(member: &str) -> &str {
 impl Members {
     pub(super) fn new(config: &AgentConfig) -> Result<Members, AgentError> {
         let has_tls = config.members.iter().any(|member| member.starts_with("https://"));
-        Ok(Members { tls: has_tls.then(|| Client::new(&config.tls)).transpose()?, idle: RefCell::default() })
+        Ok(Members { tls: has_tls.then(|| Client::new(&config.tls)).transpose()?, idle: Pool::default() })
     }
 
     pub(super) fn close_unused(&self) {
-        self.idle.borrow_mut().retain(|_, all| {
-            all.retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT);
-            !all.is_empty()
-        });
+        self.idle.close_expired();
     }
 
     /// Closes the idle connections to a member that has failed. The next one goes to another address of its
     /// name, if that has several.
     pub(super) fn close(&self, member: &str) {
-        self.idle.borrow_mut().remove(member);
+        self.idle.close(|route| route.member == member);
     }
 
     /// Sends a request at most once. The response stays unread until `payer` has memory for it. Heartbeats
@@ -84,7 +75,7 @@ impl Members {
         request: &Request<'_>,
         payer: Option<&Account>,
     ) -> Result<Answer, NoAnswer> {
-        if let Some(connection) = self.take_idle(member, &credentials(request)) {
+        if let Some(connection) = self.idle.take(&Route::of(member, request)) {
             match self.send_on(member, connection, request, payer).await {
                 Err(NoAnswer::NotSent(_)) => {}
                 result => return result,
@@ -103,13 +94,6 @@ impl Members {
         self.send_on(member, Connection::new(stream, address).await?, request, payer).await
     }
 
-    fn take_idle(&self, member: &str, credentials: &[String]) -> Option<Connection> {
-        let mut all = self.idle.borrow_mut();
-        let idle = all.get_mut(member)?;
-        let newest = idle.iter().rposition(|it| it.credentials == credentials)?;
-        Some(idle.remove(newest).connection)
-    }
-
     async fn send_on(
         &self,
         member: &str,
@@ -123,12 +107,7 @@ impl Members {
         if answer.status == relayed::UNAVAILABLE {
             self.close(member);
         } else if answer.body.len() <= REUSE_BYTES_MAX {
-            let mut all = self.idle.borrow_mut();
-            let idle = all.entry(member.to_owned()).or_default();
-            if idle.len() == IDLE_MAX {
-                idle.remove(0);
-            }
-            idle.push(Idle { connection, since: Instant::now(), credentials: credentials(request) });
+            self.idle.keep(Route::of(member, request), connection);
         }
         Ok(answer)
     }
@@ -196,6 +175,9 @@ async fn deadline_of(shared: &Shared, relay: &Relay) {
     }
 }
 
-fn credentials(request: &Request<'_>) -> Vec<String> {
-    request.headers.iter().map(|(_, value)| (*value).to_owned()).collect()
+impl Route {
+    fn of(member: &str, request: &Request<'_>) -> Route {
+        let credentials = request.headers.iter().map(|(_, value)| (*value).to_owned()).collect();
+        Route { member: member.to_owned(), credentials }
+    }
 }
