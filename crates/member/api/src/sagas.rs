@@ -435,4 +435,8 @@ pub struct StepResult {
     /// Reason, if the request has had no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
+    /// True if the refusal is the service's stored decision for all attempts with this key. Otherwise it
+    /// answers only those that the service has accepted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stored: bool,
 }

@@ -17,9 +17,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_protocols::NodeId;
-use synod_protocols::commit::{self, Decision, Refusal, Stamp, TxnId, Vote, one_line};
+use synod_protocols::commit::{Decision, TxnId, one_line};
 use synod_protocols::saga::{self, Given, Message, SagaId};
-use synod_server::participants::{Credentials, HttpService, service_work};
+use synod_server::participants::reservations::{Reply, Request};
+use synod_server::participants::{Credentials, DECLINED, HttpService, service_work};
 use synod_server::tls::Identity;
 use tokio::task::{JoinSet, LocalSet};
 
@@ -219,7 +220,12 @@ impl Tester {
 
     async fn state(&self) -> Checked<String> {
         let read = match &self.samples.state {
-            StateSource::Get(path) => self.service.get(path, TIMEOUT).await.map_err(|why| why.to_string()),
+            StateSource::Get(path) => {
+                match self.service.exchange(&Request::get(path, TIMEOUT)).await.body() {
+                    Ok(state) => state.ok_or_else(|| format!("GET {path} returns too much")),
+                    Err(why) => Err(format!("GET {path} fails: {why}")),
+                }
+            }
             StateSource::Command(command) => match std::process::Command::new("sh")
                 .args(["-c", command])
                 .output()
@@ -394,7 +400,10 @@ impl Tester {
     async fn ask(&self, message: Message) -> Checked<Result<Bytes, String>> {
         insist(async || match self.service.handle(message.clone(), TIMEOUT, "", self.began_ms, None).await {
             Some(Message::Acted { output, .. }) => Ok(Ok(output)),
-            Some(Message::Failed { failure: saga::Failure::Refused { why, .. }, .. }) => Ok(Err(why)),
+            Some(Message::Failed {
+                failure: saga::Failure::Refused { why, .. } | saga::Failure::Rejected { why, .. },
+                ..
+            }) => Ok(Err(why)),
             Some(Message::Failed { failure, .. }) => Err(failure.why().to_owned()),
             Some(_) => Ok(Ok(Bytes::from("null"))),
             None => Err("no response".into()),
@@ -469,7 +478,7 @@ impl Tester {
             self.decide(txn, Decision::Commit).await?;
             let _ = self.prepare(txn).await?;
             // The service may refuse it.
-            let _ = self.take_part(decision(txn, Decision::Abort)).await;
+            let _ = self.service.exchange(&Request::decide(PARTICIPANT, txn, Decision::Abort)).await;
             self.expect(&after, "a commit, and then a late commit, prepare and abort").await?;
         }
         Ok(())
@@ -482,33 +491,29 @@ impl Tester {
     /// Returns the reason if the service refuses.
     async fn prepare(&self, txn: TxnId) -> Checked<Result<(), String>> {
         let sample = self.samples.two_phase.as_ref().expect("its rules are checked only with a sample");
-        let stamp = Stamp { epoch: 1, floor: txn };
-        let work = Some(service_work::branch(&sample.work, "", self.began_ms));
-        let message =
-            commit::Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
-        insist(async || match self.take_part(message.clone()).await? {
-            Some(commit::Message::Vote { vote: Vote::No { why: Refusal::Declined { why } }, .. }) => {
-                Ok(Err(why))
-            }
-            Some(commit::Message::Vote { vote: Vote::No { why }, .. }) => {
-                Err(synod_protocols::Describe::detail(&why))
-            }
-            _ => Ok(Ok(())),
+        let request = Request::prepare(
+            PARTICIPANT,
+            txn,
+            &service_work::branch(&sample.work, "", self.began_ms),
+            TIMEOUT,
+        );
+        insist(async || match self.service.exchange(&request).await {
+            Reply::Failed(
+                saga::Failure::Refused { status, why } | saga::Failure::Rejected { status, why, .. },
+            ) if DECLINED.contains(&status) => Ok(Err(why)),
+            reply => reply.body().map(|_| Ok(())),
         })
         .await
     }
 
-    async fn decide(&self, txn: TxnId, decided: Decision) -> Checked {
-        insist(async || self.take_part(decision(txn, decided)).await).await.map(drop)
-    }
-
-    async fn take_part(&self, message: commit::Message) -> Result<Option<commit::Message>, String> {
-        self.service.take_part(PARTICIPANT, message, TIMEOUT).await.map_err(|why| why.to_string())
+    async fn decide(&self, txn: TxnId, decision: Decision) -> Checked {
+        let request = Request::decide(PARTICIPANT, txn, decision);
+        insist(async || self.service.exchange(&request).await.body()).await.map(drop)
     }
 
     async fn expect_listed(&self, txn: TxnId, is_prepared: bool) -> Checked {
-        let listed = self.service.prepared(self.coordinator, PARTICIPANT).await;
-        let listed = listed.map_err(|why| Problem::Broken(why.to_string()))?;
+        let listed = self.service.exchange(&Request::list()).await.listed(self.coordinator, PARTICIPANT);
+        let listed = listed.map_err(Problem::Broken)?;
         let why =
             if is_prepared { "omits a prepared transaction" } else { "lists a transaction that has ended" };
         if listed.contains(&txn) == is_prepared {
@@ -517,10 +522,6 @@ impl Tester {
             Err(Problem::Broken(format!("GET /prepared {why}")))
         }
     }
-}
-
-fn decision(txn: TxnId, decision: Decision) -> commit::Message {
-    commit::Message::Decide { stamp: Stamp { epoch: 1, floor: txn }, txn, decision }
 }
 
 /// Returns the numbers in a text, in millionths.

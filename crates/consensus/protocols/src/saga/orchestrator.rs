@@ -27,7 +27,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// Status code for a duplicate of a request that is still running, in the IETF's draft *The Idempotency-Key
 /// HTTP Header Field*. Services use it for ordinary refusals too.
 const CONFLICT: u64 = 409;
-/// Number of times that a request is repeated after such a response. It then counts as a refusal.
+/// Number of times that a request is repeated after such a response before its step is given up or stuck.
 const CONFLICTS_MAX: u8 = 5;
 /// Number of timers that one timeout handles. The deadline then stays due.
 const TIMERS_MAX: usize = 1_024;
@@ -522,10 +522,11 @@ impl Change<'_> {
 
         let progress = &self.saga.steps[step];
         let planned = &self.saga.plan.steps[step];
-        if progress.state != StepState::Started || self.saga.may_be_past_pivot() {
+        let must_succeed = progress.state != StepState::Started || self.saga.may_be_past_pivot();
+        if must_succeed && status != CONFLICT {
             // The step waits for a person, so nothing is concluded from the refusal.
             self.on_refused(step, Failure::Refused { status, why });
-        } else if planned.is_pivot || progress.is_overdue {
+        } else if must_succeed || planned.is_pivot || progress.is_overdue {
             let why = format!(
                 "a retry was refused ({why}), but an earlier attempt may have taken effect: find out at the \
                  service, then resolve the step"

@@ -3,16 +3,11 @@
 use super::{Base, Credentials};
 use bytes::Bytes;
 use http::Method;
-use litemap::LiteMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use synod_http_client::http1::{Answer, Connection, Request};
+use synod_http_client::http1::{Answer, Connection, NoAnswer, Pool, Request};
 use synod_protocols::commit::one_line;
 use synod_runtime::tls::{Identity, Protocol, dial, outgoing};
-
-/// Maximum number of idle connections kept per address.
-const IDLE_MAX: usize = 64;
 
 /// An HTTP client with a pool of idle connections, for the addresses of one participant. It follows no
 /// redirects.
@@ -22,7 +17,7 @@ pub(crate) struct Client {
     /// The participant's own client certificate, instead of the member's.
     pub(super) identity: Option<Identity>,
     /// By authority. The flag is true for TLS.
-    idle: Mutex<LiteMap<(bool, String), Vec<Connection>>>,
+    idle: Pool<(bool, String)>,
 }
 
 impl Client {
@@ -31,8 +26,7 @@ impl Client {
     }
 
     /// Sends a POST request with a JSON body. `bounds` are the timeout for the whole response, and the
-    /// maximum size of its body in bytes. The request may be sent twice if a pooled connection closes: it
-    /// must be idempotent.
+    /// maximum size of its body in bytes.
     ///
     /// # Errors
     /// If there is no response. The request may have been carried out.
@@ -65,38 +59,47 @@ impl Client {
         (timeout, bytes_max): (Duration, usize),
     ) -> Result<Answer, String> {
         let answer = tokio::time::timeout(timeout, self.exchange(base, request, bytes_max)).await;
-        match answer.map_err(|_| format!("{base} did not answer within {timeout:?}"))?? {
+        let answer = answer.map_err(|_| format!("{base} did not answer within {timeout:?}"))?;
+        match answer.map_err(|why| why.to_string())? {
             (answer, true) => Ok(answer),
             (_, false) => Err(format!("{base}: the answer is larger than {bytes_max} bytes")),
         }
     }
 
-    /// Sends a request to a path below the base, without a timeout. Also returns false if the answer lacks
-    /// its body, because that has more than `bytes_max` bytes.
+    /// Sends a request at most once to a path below the base, without a timeout. Also returns false if the
+    /// answer lacks its body, because that has more than `bytes_max` bytes.
     pub(super) async fn exchange(
         &self,
         base: &Base,
         request: &Request<'_>,
         bytes_max: usize,
-    ) -> Result<(Answer, bool), String> {
+    ) -> Result<(Answer, bool), NoAnswer> {
         let authorization = self.credentials.authorization.as_deref().map(|value| ("authorization", value));
         let headers = &[request.headers, authorization.as_slice()].concat();
         let request = &Request { headers, path: &format!("{}{}", base.prefix, request.path), ..*request };
-        let reused = match self.kept(base) {
-            Some(kept) => kept.ask_for_any_size(request, bytes_max).await.ok(),
+        let server = (base.is_secure, base.authority.clone());
+        let reused = match self.idle.take(&server) {
+            Some(idle) => Some(idle.ask_for_any_size(request, bytes_max).await),
             None => None,
         };
-        let (answer, connection) = match reused {
-            Some(answered) => answered,
-            None => {
-                let answered = self.connect(base).await?.ask_for_any_size(request, bytes_max).await;
-                answered.map_err(|why| one_line(&format!("{base}: {why}")))?
+        let answered = match reused {
+            None | Some(Err(NoAnswer::NotSent(_))) => {
+                let connection = self.connect(base).await.map_err(NoAnswer::NotSent)?;
+                connection.ask_for_any_size(request, bytes_max).await
             }
+            Some(answered) => answered,
         };
+
+        let (answer, connection) = answered.map_err(|error| {
+            self.idle.close(|other| *other == server);
+            let why = one_line(&format!("{base}: {error}"));
+            match error {
+                NoAnswer::NotSent(_) => NoAnswer::NotSent(why),
+                NoAnswer::Lost(_) => NoAnswer::Lost(why),
+            }
+        })?;
         let is_whole = connection.is_some();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = idle.entry((base.is_secure, base.authority.clone())).or_default();
-        kept.extend(connection.filter(|_| kept.len() < IDLE_MAX));
+        connection.into_iter().for_each(|connection| self.idle.keep(server.clone(), connection));
         Ok((answer, is_whole))
     }
 
@@ -108,12 +111,5 @@ impl Client {
         let stream = dial(&base.address, own.as_ref().or(client.as_deref()), Protocol::Http1).await;
         let stream = stream.map_err(|error| unreachable(&error))?;
         Connection::new(stream, &base.authority).await.map_err(|error| unreachable(&error))
-    }
-
-    fn kept(&self, base: &Base) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = idle.get_mut(&(base.is_secure, base.authority.clone()))?;
-        kept.retain(|connection| !connection.is_closed());
-        kept.pop_if(|connection| connection.is_ready())
     }
 }

@@ -1,4 +1,4 @@
-//! An HTTP service that takes part in sagas. [`two_phase`] adds transactions.
+//! An HTTP service that takes part in sagas, and in transactions for its [`Reservations`].
 //!
 //! Each step is a POST request with an `Idempotency-Key`: `CLUSTER/SAGA/STEP/act` for the action, and
 //! `CLUSTER/SAGA/STEP/compensate` for its compensation. The service must remember these keys and handle three
@@ -13,42 +13,27 @@
 //! With `Synod-Refusal: open`, a refusal is not final and should not be remembered: the step
 //! may be repeated after someone has fixed the cause.
 //!
-//! | response | meaning |
-//! |---|---|
-//! | 202 | accepted: the service reports the result later, and is asked again after each timeout |
-//! | other 2xx | done; the body is the step's output |
-//! | 400, 402, 409, 410, 412, 413, 415, 422 | refused: it has not acted, and will not |
-//! | other errors with `"in-doubt": true` | it does not know if it has acted, and needs an operator |
-//! | others | try again later, but not before `Retry-After` |
-//! | none | **a timeout is not a failure**: the outcome is unknown, and the request is repeated |
+//! [`Response`] has the meaning of the responses. **A timeout is not a failure**: the outcome is unknown, and the
+//! request is repeated.
 //!
-//! A gateway in front of the service may respond with 401 or 404 even if the service has acted, and so may a
-//! wrong address. Therefore these do not count as a refusal. If such a step is given up, it is compensated.
-
-mod two_phase;
-
-pub use two_phase::ServiceError;
+//! [`Reservations`]: reservations::Reservations
 
 use super::client::Client;
 use super::service_work::{acted, check};
 use super::{BadUrl, Base, Credentials, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use synod_api::sagas::Post;
-use synod_http_client::http1::{Answer, Request};
+use synod_http_client::http1::{Answer, NoAnswer, Request};
 use synod_keyspaces::transactions::outputs::readable;
-use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message};
 use synod_runtime::tls::Identity;
-
-/// Status codes with which a service refuses a request because of its data.
-const DECLINED: [u16; 4] = [402, 409, 410, 422];
-/// Status codes with which a service refuses a request that it does not understand.
-const INVALID: [u16; 4] = [400, 412, 413, 415];
+use synod_service::member::transactions::reservations::{self, Reply};
+use synod_service::member::transactions::service_response::Response;
 
 /// Length from which on a word in a participant's headers is removed from its error messages, in bytes.
 const SECRET_BYTES_MIN: usize = 7;
@@ -60,7 +45,6 @@ pub struct HttpService {
     client: Client,
     /// Headers of every request. They may contain secrets.
     headers: BTreeMap<String, String>,
-    unsettled: two_phase::Unsettled,
 }
 
 /// Without the headers.
@@ -78,13 +62,7 @@ impl HttpService {
     pub fn new(url: &str, cluster: &str) -> Result<HttpService, BadUrl> {
         let base = Base::parse(url)?;
         let cluster = escape(cluster);
-        Ok(HttpService {
-            base,
-            cluster,
-            client: Client::default(),
-            headers: BTreeMap::new(),
-            unsettled: Default::default(),
-        })
+        Ok(HttpService { base, cluster, client: Client::default(), headers: BTreeMap::new() })
     }
 
     /// Sets the credentials for the service: the member's, headers of every request, and a client
@@ -138,13 +116,27 @@ impl HttpService {
         })
     }
 
+    /// Sends a request of two-phase commit, or another one that needs no headers of a saga.
+    pub async fn exchange(&self, request: &reservations::Request) -> Reply {
+        let headers = [("idempotency-key", &*request.key), ("traceparent", &*request.traceparent)];
+        let method = if request.body.is_some() { &Method::POST } else { &Method::GET };
+        let body = &request.body.clone().unwrap_or_default();
+        let sent =
+            self.send(Request { method, path: &request.path, headers: &headers, body }, request.bytes_max);
+        match tokio::time::timeout(request.timeout, sent).await {
+            Ok(Ok(body)) => Reply::Done(body),
+            Ok(Err(failure)) => Reply::Failed(failure),
+            Err(_) => Reply::Silence,
+        }
+    }
+
     async fn post_step(
         &self,
         work: &[u8],
         given: &[Given],
         headers: &[(&str, &str)],
     ) -> Result<Option<Bytes>, Failure> {
-        let Post { path, body } = check(work).map_err(|why| Failure::refused(why.to_string()))?;
+        let Post { path, body } = check(work).map_err(|why| Failure::rejected(why.to_string()))?;
         let body = &body_of(&body, given);
         self.send(Request { method: &Method::POST, path: &path, headers, body }, OUTPUT_BYTES_MAX).await
     }
@@ -156,28 +148,21 @@ impl HttpService {
             request.headers.iter().copied().filter(|(_, value)| !value.is_empty()).chain(own).collect();
         let answer =
             self.client.exchange(&self.base, &Request { headers: &headers, ..request }, bytes_max).await;
-        let (answer, is_whole) = answer.map_err(Failure::error)?;
-        let code = answer.status;
-        let status = u64::from(answer.status.as_u16());
-        let why = || one_line(&self.without_secrets(reason(code, &answer.body)));
-        match code {
-            StatusCode::ACCEPTED => Err(Failure::Pending),
-            _ if code.is_success() => Ok(is_whole.then_some(answer.body)),
-            _ if is_in_doubt(&answer.body) => Err(Failure::InDoubt { status, why: why() }),
-            _ if DECLINED.contains(&code.as_u16()) || INVALID.contains(&code.as_u16()) => {
-                Err(Failure::Refused { status, why: why() })
-            }
-            _ => Err(match retry_after_ms(&answer) {
-                Some(retry_after_ms) => Failure::Throttled { status, why: why(), retry_after_ms },
-                None => Failure::Error { status, why: why() },
-            }),
-        }
-    }
+        let (answer, is_whole) = answer.map_err(|error| match error {
+            NoAnswer::NotSent(why) => Failure::Unsent { why },
+            NoAnswer::Lost(why) => Failure::error(why),
+        })?;
 
-    /// Removes credentials that the service repeats in an error message.
-    fn without_secrets(&self, text: String) -> String {
         let words = self.headers.values().flat_map(|value| value.split_whitespace());
-        words.filter(|word| word.len() >= SECRET_BYTES_MIN).fold(text, |text, word| text.replace(word, "***"))
+        let response = Response {
+            status: answer.status.as_u16(),
+            body: &answer.body,
+            retry_after_ms: retry_after_ms(&answer),
+        };
+        match response.failure(words.filter(|word| word.len() >= SECRET_BYTES_MIN)) {
+            Some(failure) => Err(failure),
+            None => Ok(is_whole.then_some(answer.body)),
+        }
     }
 }
 
@@ -203,23 +188,6 @@ fn retry_after_ms(answer: &Answer) -> Option<u64> {
         }
     };
     Some(seconds.saturating_mul(1_000))
-}
-
-fn is_in_doubt(body: &[u8]) -> bool {
-    serde_json::from_slice::<Value>(body).is_ok_and(|body| body["in-doubt"] == true)
-}
-
-/// Extracts the reason for a refusal from the common error formats.
-fn reason(status: StatusCode, body: &[u8]) -> String {
-    let message: Option<Value> = serde_json::from_slice(body).ok();
-    let message = message.as_ref().and_then(|message| {
-        let places = ["/error/message", "/error", "/reason", "/why", "/message", "/detail", "/title", ""];
-        places.into_iter().find_map(|place| message.pointer(place).and_then(Value::as_str))
-    });
-    let message = message.map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned);
-    // Terminals show the reason.
-    let message = message.replace(char::is_control, " ");
-    if matches!(message.trim(), "" | "{}") { format!("it responded with {status}") } else { message }
 }
 
 /// Percent-encodes a name for use in an idempotency key.

@@ -24,11 +24,13 @@ pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use self::http::{HttpService, ServiceError};
+pub use self::http::HttpService;
 pub use remote_cluster::ClusterPeer;
 pub use synod_postgres::{Damage, InDoubt, Timing};
 #[cfg(feature = "postgres")]
 pub use synod_postgres::{InvalidUrl, Postgres, RegistrationError};
+pub use synod_service::member::transactions::reservations;
+pub use synod_service::member::transactions::service_response::DECLINED;
 pub use synod_service::member::transactions::service_work::{self, BadWork, OUTPUT_BYTES_MAX};
 pub use synod_service::member::transactions::{
     BadEnvelope, BadUrl, Base, Credentials, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX,

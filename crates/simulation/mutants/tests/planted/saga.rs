@@ -26,6 +26,7 @@ planted! { saga {
     done_twice: script("duplicates"),
     floor_too_high: seeds(100),
     own_output_forgotten: script("own-output-to-its-compensation"),
+    predecessor_made_no_attempt: script("rejection-after-a-restart"),
     started_not_logged: script("started-is-durable-first"),
     timeout_is_a_failure: script("given-up-step-is-undone-too"),
     undone_in_any_order: script("reverse-order"),

@@ -120,6 +120,7 @@ impl Cluster<'_> {
     }
 
     pub(super) fn call_participant(&mut self, from: u8, effect: ParticipantEffect) {
+        self.each_workload(|workload, cluster| workload.on_participant_effect(cluster, from, &effect));
         match effect {
             ParticipantEffect::SendToCluster(remote, sent) => {
                 // The server's client tries the endpoints in turn, so it may reach any member, including each
@@ -141,8 +142,10 @@ impl Cluster<'_> {
             ParticipantEffect::Call(call) => {
                 self.each_workload(|workload, cluster| workload.on_service_call(cluster, from, &call))
             }
-            ParticipantEffect::Sweep | ParticipantEffect::Disconnect => {}
-            ParticipantEffect::SendToDatabase(..) | ParticipantEffect::SendToService(..) => {
+            ParticipantEffect::Sweep
+            | ParticipantEffect::Disconnect
+            | ParticipantEffect::SendToService(..) => {}
+            ParticipantEffect::SendToDatabase(..) => {
                 unreachable!("no workload registers such a participant")
             }
         }

@@ -14,6 +14,7 @@ use synod_replica::metadata::Metadata;
 use synod_replica::model::{Context, DataModel};
 use synod_replica::{Reply, StateMachine, WallTime};
 use synod_service::Machine;
+use synod_service::member::transactions::ParticipantEffect;
 use synod_service::member::{Notice, TaskId};
 
 /// Clients, and the checks of what they receive.
@@ -48,6 +49,15 @@ pub(crate) trait Workload {
 
     /// Handles the request of a saga to an external service.
     fn on_service_call(&mut self, _cluster: &mut Cluster<'_>, _member: u8, _call: &ServiceCall) {}
+
+    /// Observes all work of a member for the adapters of its participants.
+    fn on_participant_effect(
+        &mut self,
+        _cluster: &mut Cluster<'_>,
+        _member: u8,
+        _effect: &ParticipantEffect,
+    ) {
+    }
 
     /// Checks the state of a cluster that a drill has restored or recovered with a bump.
     fn on_bumped(&mut self, _cluster: &mut Cluster<'_>, _successor: &Machine) {}

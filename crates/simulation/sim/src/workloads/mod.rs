@@ -59,6 +59,9 @@ fn workloads(script: &Script) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(etcd::Etcd::new(script)));
     }
     workloads.extend(script.apis.iter().map(|api| workload(*api, script)));
+    if script.apis.contains(&Api::Keyspaces) {
+        workloads.push(Box::new(keyspaces::BoxOffice::new(script)));
+    }
     if script.groups > 1 {
         workloads.push(Box::new(joining::Joining::new(script, clocks::declared_error(script))));
     }

@@ -7,6 +7,7 @@ mod services;
 
 use super::Completer;
 use super::{Runtime, tell};
+use crate::participants::reservations::Request;
 use crate::participants::{database, find_keyspace, registration as adapters};
 use std::rc::Rc;
 use std::time::Duration;
@@ -129,9 +130,8 @@ async fn list_prepared(
             database(url, id, *member_certificate)?.in_doubt().await?.into_iter().map(|it| it.txn).collect()
         }
         _ => {
-            adapters::service(registered, "")?
-                .prepared(coordinator_of(member.config.cluster_id()), id)
-                .await?
+            let reply = adapters::service(registered, "")?.exchange(&Request::list()).await;
+            reply.listed(coordinator_of(member.config.cluster_id()), id)?
         }
     })
 }
@@ -148,6 +148,6 @@ async fn resolve(member: &Runtime, id: NodeId, txn: TxnId, decision: Decision) -
 
     let registered = registration::find(member.state().registry(), id).and_then(registration::of);
     let service = adapters::service(&registered.ok_or("the participant is no longer registered")?, "")?;
-    service.decide(id, txn, decision).await?;
+    service.exchange(&Request::decide(id, txn, decision)).await.body()?;
     Ok(())
 }

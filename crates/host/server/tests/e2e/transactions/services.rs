@@ -9,6 +9,7 @@ use std::time::Duration;
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const TOKEN: &str = "Bearer open-sesame";
 const IN_DOUBT: &str = r#"{"error": "half done", "in-doubt": true}"#;
+const STORED: &str = r#"{"error": "sold out", "stored": true}"#;
 
 /// A service that records its POST requests.
 struct Service {
@@ -167,6 +168,46 @@ fn a_step_in_doubt_is_stuck_at_once_and_continues_when_its_service_knows_the_out
     let repaired = Service::start(|_| (200, "{}".into()));
     repaired.register(&endpoint, TOKEN);
     assert_eq!(saga_in(&endpoint, &saga, "done")["stuck"], false);
+}
+
+#[test]
+fn a_refusal_after_a_lost_response_is_compensated_unless_it_is_the_stored_decision() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    for (refusal, paths) in [("{}", ["/order", "/order", "/cancel"].as_slice()), (STORED, &["/order"; 2])] {
+        let count = AtomicU64::new(0);
+        let service = Service::start(move |_| match count.fetch_add(1, Ordering::Relaxed) {
+            0 => (502, "{}".into()),
+            1 => (422, refusal.into()),
+            _ => (200, "{}".into()),
+        });
+        service.register(&endpoint, TOKEN);
+        saga_in(&endpoint, &order(&endpoint, &Value::Null), "compensated");
+        let requests = service.requests.lock().expect("no panic");
+        assert_eq!(Vec::from_iter(requests.iter().map(|request| &request.path)), paths);
+    }
+}
+
+#[test]
+fn a_request_whose_pooled_connection_closes_counts_as_an_attempt() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let record = Arc::clone(&paths);
+    let served = Served::start(move |request| {
+        let mut paths = record.lock().expect("no panic");
+        paths.extend((request.path != "/prepared").then(|| request.path.clone()));
+        let status = match (&*request.path, paths.len()) {
+            ("/order", 2) => None,
+            ("/order", 3) => Some(422),
+            _ => Some(200),
+        };
+        async move { Some((status?, None, r#"{"prepared": []}"#.into())) }
+    });
+    let service = Service { served, requests: Arc::default() };
+    service.register(&endpoint, TOKEN);
+    for state in ["done", "compensated"] {
+        saga_in(&endpoint, &order(&endpoint, &Value::Null), state);
+    }
+    assert_eq!(*paths.lock().expect("no panic"), ["/order", "/order", "/order", "/cancel"]);
 }
 
 #[test]

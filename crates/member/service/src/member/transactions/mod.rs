@@ -10,6 +10,8 @@ mod envelope;
 mod exchanges;
 mod interface;
 pub mod registration;
+pub mod reservations;
+pub mod service_response;
 pub mod service_work;
 mod url;
 

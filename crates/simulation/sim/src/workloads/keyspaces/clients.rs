@@ -2,7 +2,7 @@
 
 use super::invariants::{COUNTERS, OpenRead, SAGA, Updates, View, numbers};
 use super::requests::{self, Client, FollowUp, Operation, Purpose, Snapshot};
-use super::shop::{Course, SHOPS, Shop};
+use super::shop::{self, Course, SHOPS, Shop};
 use super::{
     ABORT_BY_CHANGE, ABORT_BY_LOCK, COMMIT_ACROSS_CLUSTERS, COMMIT_WITHOUT_ANSWER, KEYSPACES,
     OLD_SNAPSHOT_READ, OUTCOME_UNKNOWN, READ_OF_UNAPPLIED_COMMIT, READ_WAITED_FOR_OUTCOME,
@@ -479,7 +479,7 @@ impl Transactions {
         }
     }
 
-    /// Registers the addresses of the shops, which may move afterwards. Rarely stops a leader.
+    /// Registers the addresses of the shops, which may move or be redeployed. Rarely stops a leader.
     fn operate(&mut self, cluster: &mut Cluster<'_>) {
         self.alarms.set(cluster, OPERATOR_EVERY, Alarm::Operate);
         for (site, shop) in self.shops.iter_mut().enumerate() {
@@ -488,6 +488,8 @@ impl Transactions {
                 register(cluster, group, SHOPS[site], &json!({"kind": "http", "url": shop.url()}));
             } else if cluster.has_faults() && self.rng.chance(1, 6) {
                 shop.move_away();
+            } else if cluster.has_faults() && self.rng.chance(1, 4) {
+                shop.redeploy(Time(cluster.run.now));
             }
 
             if self.rng.chance(1, 24)
@@ -509,20 +511,32 @@ impl Transactions {
         ServiceCall { call, message, .. }: ServiceCall,
         course: Course,
     ) {
-        let answer = match course {
-            Course::Rejected if self.rng.chance(1, 3) => Some(call.failed(Failure::Throttled {
-                status: 429,
-                why: "slow down".into(),
-                retry_after_ms: self.rng.below(2_000),
-            })),
-            Course::Rejected => Some(call.failed(Failure::Error { status: 503, why: "unavailable".into() })),
-            _ => self.shops[site].serve(Time(cluster.run.now), message),
-        };
+        let now = Time(cluster.run.now);
+        if course == Course::Rejected {
+            let failure = match self.rng.chance(1, 3) {
+                true => shop::response(429, Some(self.rng.below(2_000))),
+                false => shop::response(503, None),
+            };
+            return respond(cluster, member, call.service, call.failed(failure));
+        }
+        if let Some((failure, situation)) = self.shops[site].intercept(now, &call, &mut self.rng) {
+            situation.into_iter().for_each(|situation| cluster.run.reach(situation));
+            // Nobody waits for the response to a late request, or to one that was accepted.
+            if !matches!(course, Course::Late | Course::Reported) {
+                respond(cluster, member, call.service, call.failed(failure));
+            }
+            return;
+        }
+
+        let answer = self.shops[site].serve(now, &call, message, course);
         let Some(message) = answer else { return };
         match course {
             Course::Answered | Course::Rejected => respond(cluster, member, call.service, message),
             Course::Late => cluster.run.reach(SERVICE_LATE),
-            Course::Unanswered => {}
+            Course::Unanswered | Course::Slow => {}
+            Course::Broken => {
+                respond(cluster, member, call.service, call.failed(shop::response(502, None)));
+            }
             Course::Reported => {
                 let Some(leader) = cluster.leader_of(cluster.node(member).group) else { return };
                 let id = cluster.node(leader).identity.as_ref().expect("it runs").charter.cluster;
@@ -533,6 +547,7 @@ impl Transactions {
                     key: format!("{origin}/{}/{}/{kind}", call.saga, call.step),
                     output: (!is_refused).then(|| json!(1)),
                     refused: is_refused.then(|| "it was compensated".to_owned()),
+                    stored: is_refused,
                 };
                 self.reports.insert(Request::post("/v1/saga-results", &result).send(cluster, leader));
             }

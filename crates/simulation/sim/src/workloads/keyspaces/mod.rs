@@ -4,16 +4,19 @@
 //! Clients write single keys, run transactions within and across the sites, begin and cancel sagas, and read
 //! keys and pages at all four consistency levels. They read snapshots, read them again later, and write on
 //! condition that they are unchanged. They retry requests with the same idempotency key. Sagas also call a
-//! service that is slow, fails and moves ([`shop`]).
+//! service with the habits of real ones ([`shop`]), and orders go to one with two-phase commit
+//! ([`box_office`]).
 //!
 //! [`invariants`] checks every read. After the load, all transactions and sagas must end, each with all of
 //! its changes or none.
 
+mod box_office;
 mod clients;
 mod invariants;
 mod requests;
 mod shop;
 
+pub(super) use box_office::BoxOffice;
 pub(super) use clients::Transactions;
 
 use crate::report::situations::situations;
@@ -41,6 +44,11 @@ situations! {
         SERVICE_MOVED = "request sent to the old address of a service",
         SERVICE_LATE = "service answered after the timeout",
         RESULT_REPORTED = "service reported a result later",
+        REFUSED_AFTER_ACTING = "framework refused the retry of a step that had acted",
+        DUPLICATE_WHILE_RUNNING = "service refused a duplicate of a running request",
+        ORDER_DECLINED = "order declined by a service",
+        OWN_RESERVATION = "prepare met the reservation of an earlier attempt",
+        RESERVATION_INHERITED = "new leader found a reservation after a decline",
     }
 }
 

@@ -225,7 +225,11 @@ routes!(
         let StepKey { saga, step, is_compensation, .. } = key;
         let message = match (&body.output, &body.refused) {
             (None, Some(why)) => {
-                let failure = Failure::refused(one_line(&why.replace(char::is_control, " ")));
+                let why = one_line(&why.replace(char::is_control, " "));
+                let failure = match body.stored {
+                    true => Failure::refused(why),
+                    false => Failure::Rejected { status: Failure::ACCEPTED, why, retry_after_ms: None },
+                };
                 Message::Failed { saga, step, is_compensation, failure }
             }
             (Some(_), None) if is_compensation => Message::Compensated { saga, step },
