@@ -194,8 +194,14 @@ fn each_log_holds_through_a_change_of_members_and_an_election() {
 
 #[test]
 fn transactions_hold_under_crashes() {
-    for (protocol, case) in [("2pc", "crashes"), ("3pc", "crashes"), ("3pc", "blocking"), ("saga", "crashes")]
-    {
+    for (protocol, case) in [
+        ("2pc", "crashes"),
+        ("3pc", "crashes"),
+        ("3pc", "blocking"),
+        ("saga", "crashes"),
+        ("2pc", "refusal"),
+        ("saga", "refusal"),
+    ] {
         let proof = proof(protocol, case);
         let report = proof.check(&quick());
         assert_eq!(report.answer, Answer::Holds, "{report}");

@@ -27,6 +27,8 @@ pub(super) enum Told {
     Ended(String, Decision),
     /// A saga step needs manual intervention.
     Waits(SagaId, String),
+    /// A gateway has refused a request without asking its bank.
+    Intercepted,
     Other,
 }
 
@@ -37,6 +39,8 @@ pub(super) enum BankRequest {
     Run(Branches),
     /// Resumes a saga step after manual intervention.
     Resume(SagaId, String),
+    /// Makes a bank's gateway refuse the next request for work.
+    Redeploy,
 }
 
 /// A machine of the bank world, for any protocol.
@@ -56,6 +60,7 @@ pub(super) trait Actor:
 }
 
 /// Functions that adapt a process type to the common interface.
+#[derive(Clone, Debug)]
 pub(super) struct Lens<P: Process> {
     pub(super) request: fn(&P, Ticket, &BankRequest) -> Option<P::Request>,
     pub(super) told: fn(P::Event) -> Told,

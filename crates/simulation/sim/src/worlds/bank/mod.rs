@@ -16,6 +16,7 @@
 mod actor;
 mod faults;
 mod figures;
+mod gateway;
 mod matrix;
 mod member;
 mod naive;

@@ -91,7 +91,7 @@ fn encoded(asked: &BankRequest) -> Option<ByParticipant> {
         BankRequest::Run(branches) => {
             Some(branches.iter().map(|(id, work)| (*id, work.to_bytes())).collect())
         }
-        BankRequest::Resume(..) => None,
+        BankRequest::Resume(..) | BankRequest::Redeploy => None,
     }
 }
 
@@ -178,6 +178,7 @@ pub(super) fn orchestrator(id: NodeId) -> Part<Orchestrator> {
         request: |_, ticket, asked| match asked {
             BankRequest::Run(branches) => Some(saga::Request::Begin { ticket, plan: plan(branches)? }),
             BankRequest::Resume(saga, step) => Some(resume(ticket, *saga, step)),
+            BankRequest::Redeploy => None,
         },
         told: |event| match event {
             saga::Event::Began { ticket, saga } => Told::Opened(ticket, saga.to_string()),

@@ -1,6 +1,7 @@
 //! The proofs of two-phase commit, three-phase commit and sagas: two banks, and a coordinator.
 
 use super::actor::{BankRequest, Lens, Told};
+use super::gateway::behind_gateway;
 use super::parts::{self, Part};
 use super::world::transfer;
 use super::{BALANCE, Protocol};
@@ -26,6 +27,10 @@ const CRASHED_IN_DOUBT: &str = "a member crashes while a bank holds locks";
 const DECIDED_ALONE: &str = "a bank learns the outcome while the coordinator is down";
 const CRASHED_MIDWAY: &str = "the orchestrator crashes while money is under way";
 const WRITE_LOST: &str = "a crash loses an unsynced write";
+const REFUSED_AFTER_WORK: &str = "a gateway refuses a request whose work its bank has done";
+
+/// The case in which the banks are behind gateways.
+const REFUSAL: &str = "refusal";
 
 /// Returns the proofs of a protocol, if it has any.
 pub(crate) fn proofs(protocol: Protocol) -> Option<Vec<Proof>> {
@@ -47,6 +52,16 @@ pub(crate) fn proofs(protocol: Protocol) -> Option<Vec<Proof>> {
     // A bank with locks always has a timer, so with this many timeouts it reaches `BLOCKED_AFTER`.
     let for_ever = Bounds { timeouts: u8::MAX, crashes: 1, restarts: 0, ..crashes.clone() };
     let blocking = timely("blocking", for_ever, vec![COMMITTED, DECIDED_ALONE]);
+    // No duplicates: a coordinator can know only of the attempts that it has made itself.
+    let redeployed = Bounds {
+        requests: words("transfer redeploy"),
+        timeouts: 3,
+        crashes: 1,
+        restarts: 1,
+        ..crashes.clone()
+    };
+    let refusal =
+        || proof(protocol, REFUSAL, redeployed.clone(), vec![COMMITTED, ABORTED, REFUSED_AFTER_WORK]);
     Some(match protocol {
         Protocol::TwoPhase => vec![
             proof(
@@ -55,6 +70,7 @@ pub(crate) fn proofs(protocol: Protocol) -> Option<Vec<Proof>> {
                 slow,
                 vec![COMMITTED, ABORTED, CRASHED_IN_DOUBT, DECIDED_ALONE, WRITE_LOST],
             ),
+            refusal(),
             Proof { is_negative: true, ..blocking },
         ],
         Protocol::ThreePhase => {
@@ -71,7 +87,10 @@ pub(crate) fn proofs(protocol: Protocol) -> Option<Vec<Proof>> {
         }
         Protocol::Saga => {
             let bounds = Bounds { timeouts: 4, crashes: 2, restarts: 2, ..slow };
-            vec![proof(protocol, "crashes", bounds, vec![COMMITTED, ABORTED, CRASHED_MIDWAY, WRITE_LOST])]
+            vec![
+                proof(protocol, "crashes", bounds, vec![COMMITTED, ABORTED, CRASHED_MIDWAY, WRITE_LOST]),
+                refusal(),
+            ]
         }
         Protocol::None | Protocol::Avoid | Protocol::Replicated => return None,
     })
@@ -79,7 +98,12 @@ pub(crate) fn proofs(protocol: Protocol) -> Option<Vec<Proof>> {
 
 fn proof(protocol: Protocol, case: &'static str, bounds: Bounds, required: Vec<&'static str>) -> Proof {
     let is_timed = case == "blocking";
+    let has_gateways = case == REFUSAL;
     let bank = |id| match protocol {
+        Protocol::TwoPhase if has_gateways => {
+            machine(behind_gateway(parts::participant(id, &[id])), is_timed)
+        }
+        Protocol::Saga if has_gateways => machine(behind_gateway(parts::service(id)), is_timed),
         Protocol::TwoPhase => machine(parts::participant(id, &[id]), is_timed),
         Protocol::ThreePhase => machine(parts::site(id, &[id]), is_timed),
         _ => machine(parts::service(id), is_timed),
@@ -95,7 +119,11 @@ fn proof(protocol: Protocol, case: &'static str, bounds: Bounds, required: Vec<&
         case,
         start: "n1 and n2 are banks with $100 each, and n3 coordinates",
         bounds,
-        words: words("transfer reverse overdraft"),
+        words: words(if has_gateways {
+            "transfer reverse overdraft redeploy"
+        } else {
+            "transfer reverse overdraft"
+        }),
         invariants: ["atomicity", "conservation of money"]
             .into_iter()
             .chain(is_timed.then_some("non-blocking"))
@@ -147,6 +175,7 @@ where
     fn request(&self, process: &P, word: &str, number: u64) -> Option<P::Request> {
         let [first, second] = BANKS;
         let branches = match word {
+            "redeploy" => return (self.part.lens.request)(process, Ticket(number), &BankRequest::Redeploy),
             _ if self.part.id != COORDINATOR => return None,
             "reverse" => transfer(second, first, 20),
             "overdraft" => transfer(first, second, 10 * BALANCE),
@@ -170,6 +199,7 @@ where
             Happening::Emitted(_, event) => match (lens.told)(event.clone()) {
                 Told::Decided(name, decision, _) => Seen::Decided(name, decision),
                 Told::Ended(name, decision) => Seen::Applied(name, decision),
+                Told::Intercepted => Seen::Intercepted,
                 _ => return None,
             },
             Happening::Crashed(lost) => Seen::Crashed { loses_writes: lost > 0 },
@@ -181,6 +211,7 @@ where
         match (self.part.lens.told)(event.clone()) {
             Told::Decided(_, decision, _) => Some(format!("decides to {decision}")),
             Told::Ended(_, decision) => Some(format!("{decision}s")),
+            Told::Intercepted => Some("has its gateway refuse the request".to_owned()),
             _ => None,
         }
     }
@@ -200,6 +231,7 @@ enum Seen {
     Holds(Holdings),
     Decided(String, Decision),
     Applied(String, Decision),
+    Intercepted,
     Crashed { loses_writes: bool },
 }
 
@@ -227,6 +259,11 @@ impl Monitor for BankMonitor {
                 self.decisions.on_applied(id, name, *decision).map_err(split)?;
                 self.decisions.on_decided(id, name, *decision).map_err(split)?;
                 self.check_money()?;
+            }
+            Seen::Intercepted => {
+                let bank = self.members[id.0 as usize - 1];
+                let has_worked = bank.is_some_and(|bank| bank.has_locks || bank.money != BALANCE);
+                reached.extend(has_worked.then_some(REFUSED_AFTER_WORK));
             }
             Seen::Crashed { loses_writes } => {
                 let is_midway = coordinator.is_some_and(|own| own.has_sagas)

@@ -210,7 +210,7 @@ impl<'a> World<'a> for Banks<'a> {
                 let at = self.hosts.now() + LOOKED_AT;
                 self.hosts.alarm(at, Alarm::Looked { at: id, saga, step });
             }
-            Told::Other => {}
+            Told::Intercepted | Told::Other => {}
         }
     }
 
