@@ -38,7 +38,11 @@ The file has sample requests, and a way to read the service's state:
 The state must be equal again after an action and its compensation: read
 balances, not logs. The requests take effect. Use a test instance that nobody
 else uses. After a 202, a repeated request must get the result. The exit code
-is 1 if a rule is broken.";
+is 1 if a rule is broken. Advice does not change it.";
+
+/// Advice for a service whose refusal of a late request has no mark.
+const UNMARKED: &str = "add \"stored\": true to the refusals that the service has stored, such as that of a \
+    late request. Otherwise Synod cannot trust a refusal that follows a lost response";
 
 /// Number of copies of a request that are sent at once.
 const COPIES: usize = 8;
@@ -105,20 +109,31 @@ enum Problem {
     Failed(Failure),
 }
 
+/// A service's refusal of a request.
+struct Refusal {
+    why: String,
+    /// True if the service has marked it as its decision for all attempts.
+    is_stored: bool,
+}
+
 type Checked<T = ()> = Result<T, Problem>;
 
 pub fn run(options: &ParticipantTest) -> Done {
     let tester = Rc::new(Tester::new(options).map_err(Failure::Usage)?);
     let results = block_on(LocalSet::new().run_until(tester.check_all()))?;
+    let advice = Vec::from_iter(tester.lacks_mark.get().then_some(UNMARKED));
     if options.json {
         let shown = |(rule, why): &(_, Option<_>)| json!({"rule": rule, "holds": why.is_none(), "why": why});
-        println!("{}", json!({"rules": results.iter().map(shown).collect::<Vec<_>>()}));
+        println!("{}", json!({"rules": results.iter().map(shown).collect::<Vec<_>>(), "advice": advice}));
     }
     for (rule, broken) in results.iter().filter(|_| !options.json) {
         match broken {
             None => println!("ok      {rule}"),
             Some(why) => println!("BROKEN  {rule}\n        {why}"),
         }
+    }
+    for advice in advice.iter().filter(|_| !options.json) {
+        println!("advice  {advice}");
     }
     match results.iter().filter(|(_, broken)| broken.is_some()).count() {
         0 => Ok(()),
@@ -137,6 +152,8 @@ struct Tester {
     last: Cell<u64>,
     /// Start of all sagas and transactions, since 1970.
     began_ms: u64,
+    /// True once a refusal that the service must store has come without a mark.
+    lacks_mark: Cell<bool>,
 }
 
 impl Tester {
@@ -166,7 +183,14 @@ impl Tester {
         );
         let coordinator = NodeId(u64::from_str_radix(&run[..15], 16).expect("a key is hexadecimal"));
         let began_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        Ok(Tester { service, samples, coordinator, last: Cell::new(0), began_ms })
+        Ok(Tester {
+            service,
+            samples,
+            coordinator,
+            last: Cell::new(0),
+            began_ms,
+            lacks_mark: Cell::new(false),
+        })
     }
 
     /// Returns each rule, with the way in which it was broken. The first rule of a protocol is the base of
@@ -250,6 +274,21 @@ impl Tester {
         if found == expected { Ok(()) } else { Err(Problem::Broken(why())) }
     }
 
+    /// Checks the mark of a late request's refusal. With one, the request must be refused `again`.
+    async fn check_mark<T>(
+        &self,
+        response: Result<T, Refusal>,
+        again: impl AsyncFnOnce() -> Checked<Result<T, Refusal>>,
+    ) -> Checked {
+        match response {
+            Ok(_) => {}
+            Err(Refusal { is_stored: false, .. }) => self.lacks_mark.set(true),
+            Err(Refusal { why, .. }) if again().await?.is_ok() => return Err(false_mark(&why)),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
     /// Runs [`COPIES`] requests at once.
     async fn at_once<T: 'static>(
         self: &Rc<Self>,
@@ -280,8 +319,21 @@ async fn insist<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Checked<T> {
 }
 
 /// Returns the result of a request that must not be refused.
-fn accepted<T>(what: &str, result: Result<T, String>) -> Checked<T> {
-    result.map_err(|why| Problem::Broken(format!("{what} was refused: {why}")))
+fn accepted<T>(what: &str, result: Result<T, Refusal>) -> Checked<T> {
+    result.map_err(|Refusal { why, .. }| Problem::Broken(format!("{what} was refused: {why}")))
+}
+
+fn false_mark(why: &str) -> Problem {
+    Problem::Broken(format!("a refusal is marked as stored, but another attempt has succeeded: {why}"))
+}
+
+/// Returns the refusal that a failure stands for, or else its reason.
+fn refusal(failure: saga::Failure) -> Result<Refusal, String> {
+    match failure {
+        saga::Failure::Refused { why, .. } => Ok(Refusal { why, is_stored: true }),
+        saga::Failure::Rejected { why, .. } => Ok(Refusal { why, is_stored: false }),
+        other => Err(other.why().to_owned()),
+    }
 }
 
 /// The rules of sagas.
@@ -340,7 +392,7 @@ impl Tester {
             // A step that is given up has no output, although it may have acted.
             self.compensate(saga, None).await?;
             let before = self.state().await?;
-            let _ = self.act(saga).await?;
+            self.check_mark(self.act(saga).await?, async || self.act(saga).await).await?;
             self.expect(&before, "an action that arrived after its compensation").await?;
         }
         Ok(())
@@ -375,7 +427,7 @@ impl Tester {
     }
 
     /// Returns the output of the action, or the reason for its refusal.
-    async fn act(&self, saga: u64) -> Checked<Result<Bytes, String>> {
+    async fn act(&self, saga: u64) -> Checked<Result<Bytes, Refusal>> {
         let floor = SagaId(1);
         let work = self.saga_sample().action.to_string().into();
         self.ask(Message::Act {
@@ -397,14 +449,10 @@ impl Tester {
         accepted("a compensation", self.ask(message).await?).map(drop)
     }
 
-    async fn ask(&self, message: Message) -> Checked<Result<Bytes, String>> {
+    async fn ask(&self, message: Message) -> Checked<Result<Bytes, Refusal>> {
         insist(async || match self.service.handle(message.clone(), TIMEOUT, "", self.began_ms, None).await {
             Some(Message::Acted { output, .. }) => Ok(Ok(output)),
-            Some(Message::Failed {
-                failure: saga::Failure::Refused { why, .. } | saga::Failure::Rejected { why, .. },
-                ..
-            }) => Ok(Err(why)),
-            Some(Message::Failed { failure, .. }) => Err(failure.why().to_owned()),
+            Some(Message::Failed { failure, .. }) => refusal(failure).map(Err),
             Some(_) => Ok(Ok(Bytes::from("null"))),
             None => Err("no response".into()),
         })
@@ -447,9 +495,11 @@ impl Tester {
         let txn = self.next_txn();
         let before = self.state().await?;
         self.decide(txn, Decision::Abort).await?;
-        if self.prepare(txn).await?.is_ok() {
+        let response = self.prepare(txn).await?;
+        if response.is_ok() {
             return Err(Problem::Broken("the service has prepared a transaction that had aborted".into()));
         }
+        self.check_mark(response, async || self.prepare(txn).await).await?;
         self.expect(&before, "an abort and a late prepare").await
     }
 
@@ -476,7 +526,9 @@ impl Tester {
             }
             self.expect_listed(txn, false).await?;
             self.decide(txn, Decision::Commit).await?;
-            let _ = self.prepare(txn).await?;
+            if let Err(Refusal { why, is_stored: true }) = self.prepare(txn).await? {
+                return Err(false_mark(&why));
+            }
             // The service may refuse it.
             let _ = self.service.exchange(&Request::decide(PARTICIPANT, txn, Decision::Abort)).await;
             self.expect(&after, "a commit, and then a late commit, prepare and abort").await?;
@@ -489,7 +541,7 @@ impl Tester {
     }
 
     /// Returns the reason if the service refuses.
-    async fn prepare(&self, txn: TxnId) -> Checked<Result<(), String>> {
+    async fn prepare(&self, txn: TxnId) -> Checked<Result<(), Refusal>> {
         let sample = self.samples.two_phase.as_ref().expect("its rules are checked only with a sample");
         let request = Request::prepare(
             PARTICIPANT,
@@ -498,9 +550,7 @@ impl Tester {
             TIMEOUT,
         );
         insist(async || match self.service.exchange(&request).await {
-            Reply::Failed(
-                saga::Failure::Refused { status, why } | saga::Failure::Rejected { status, why, .. },
-            ) if DECLINED.contains(&status) => Ok(Err(why)),
+            Reply::Failed(failure) if DECLINED.contains(&failure.status()) => refusal(failure).map(Err),
             reply => reply.body().map(|_| Ok(())),
         })
         .await

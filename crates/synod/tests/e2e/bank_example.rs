@@ -57,8 +57,9 @@ impl Drop for Service {
     }
 }
 
-/// Tests the example's service with these changes to the source of the barrier. Returns the broken rules.
-fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
+/// Tests the example's service with these changes to the source of the barrier. Returns the broken rules, and
+/// then "advice" if there is any.
+fn findings(changes: &[(&str, &str)]) -> Vec<String> {
     let read = |path| std::fs::read_to_string(path).expect("a source file");
     let bank = read(example("bank.py")).replace("import synod", "import __main__ as synod");
     let barrier = read(package("src/synod/_barrier.py")).replace("SCHEMA", "OWN_SCHEMA");
@@ -87,7 +88,8 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
     let broken = found["rules"].as_array().expect("a list").iter().filter(|rule| rule["holds"] == false);
     let broken: Vec<String> = broken.map(|rule| rule["rule"].as_str().expect("text").to_owned()).collect();
     assert_eq!(output.status.code(), Some(i32::from(!broken.is_empty())));
-    broken
+    let advice = found["advice"].as_array().expect("a list").iter().map(|_| "advice".to_owned());
+    broken.into_iter().chain(advice).collect()
 }
 
 #[test]
@@ -106,7 +108,12 @@ fn participant_test_names_the_rule_that_a_service_breaks() {
     let confirm =
         "if row.state == \"prepared\":\n            return await self._advance(transaction, row, \"comm";
     let confirm_twice = confirm.replace("row.state == \"prepared\"", "row.state != 'new'");
-    let mistakes: [(&[(&str, &str)], &str); 7] = [
+    // Both marks are false.
+    let refuse_committed =
+        "if row.state == 'committed': return stored_refusal('over')\n        if row.state != 'new':";
+    let forget_refusal = "if row.state == 'compensated':\n            \
+        await self._store(step.name, Row('acted', None, {}))";
+    let mistakes: [(&[(&str, &str)], &str); 10] = [
         (&[("if row.state == \"acted\":", "if False:")], "a repeated action"),
         (&[(undo, &undo_twice)], "a repeated compensation"),
         (&[(undo, &undo_nothing)], "a compensation before"),
@@ -120,10 +127,13 @@ fn participant_test_names_the_rule_that_a_service_breaks() {
             "a prepare after",
         ),
         (&[(confirm, &confirm_twice), ("max(amount, 0)", "2")], "a commit"),
+        (&[(", \"stored\": True", "")], "advice"),
+        (&[("if row.state != \"new\":", refuse_committed)], "a commit"),
+        (&[("if row.state == \"compensated\":", forget_refusal)], "an action after"),
     ];
-    assert_eq!(broken_rules(&[]), [""; 0]);
+    assert_eq!(findings(&[]), [""; 0]);
     for (changes, rule) in mistakes {
-        let broken = broken_rules(changes);
+        let broken = findings(changes);
         assert!(broken.first().is_some_and(|first| first.starts_with(rule)), "{rule}: {broken:?}");
     }
 }
