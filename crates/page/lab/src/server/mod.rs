@@ -15,6 +15,7 @@ pub use operations::OPERATIONS_KEPT_MAX;
 use crate::api::{Answer, Api, NO_LIVE};
 use crate::assets;
 use crate::verdicts::{HISTORY_BYTES_MAX, Refused};
+use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
@@ -22,12 +23,11 @@ use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
-use axum::{Json, Router};
 use futures_util::stream::{self, Stream};
 use live::{LiveFeed, gap};
 use running::Running;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -276,7 +276,7 @@ async fn answer(
 
 /// Returns the progress of a script's simulation in percent, or null if it is not running.
 async fn progress(State(shared): App, script: Bytes) -> Response {
-    Json(shared.running.percent(&script)).into_response()
+    json_response(json!(shared.running.percent(&script)))
 }
 
 /// Lists the live cluster's keyspaces that have recorded operations.
@@ -284,7 +284,7 @@ async fn live_keyspaces(State(shared): App) -> Response {
     let Some((cluster, feed)) = &shared.live else { return no_live() };
     let keyspaces = feed.operations().list();
     let clients = cluster.history().is_some();
-    Json(json!({"keyspaces": keyspaces, "clients": clients})).into_response()
+    json_response(json!({"keyspaces": keyspaces, "clients": clients}))
 }
 
 /// Selects a history of the live cluster.
@@ -303,19 +303,19 @@ async fn live_history(State(shared): App, Query(query): Query<HistoryQuery>) -> 
     if let Some(name) = query.keyspace {
         let Some(kept) = feed.operations().kept(&name) else {
             // Not an error: the page waits for the first operation.
-            return Json(json!({"none": true})).into_response();
+            return json_response(json!({"none": true}));
         };
         if query.seen == Some(kept.version) {
-            return Json(json!({"same": true})).into_response();
+            return json_response(json!({"same": true}));
         }
-        return apart(move || live_verdicts::judged_keyspace(&kept, clock).map(Json)).await;
+        return apart(move || live_verdicts::judged_keyspace(&kept, clock).map(json_response)).await;
     }
     apart(move || {
         let none = "this cluster has no operations yet: start clients on its page";
         let history = cluster.history().ok_or((StatusCode::NOT_FOUND, none.to_owned()))?;
         let mut view = live_verdicts::judged_growing(&history.text, clock)?;
         view["growing"] = history.growing.into();
-        Ok(Json(view))
+        Ok(json_response(view))
     })
     .await
 }
@@ -331,6 +331,10 @@ async fn apart<T: IntoResponse + Send + 'static>(
     }
 }
 
+fn json_response(body: Value) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
+}
+
 fn no_live() -> Response {
     refuse(StatusCode::NOT_FOUND, NO_LIVE)
 }
@@ -338,8 +342,7 @@ fn no_live() -> Response {
 async fn live(State(shared): App) -> Response {
     let Some((cluster, feed)) = &shared.live else { return no_live() };
     let (backlog, onward) = feed.join();
-    let hello = Event::default().event("hello").json_data(cluster.describe());
-    let stream = live_stream(hello.ok(), backlog.into(), onward, Arc::clone(cluster));
+    let stream = live_stream(Some(describe(&**cluster)), backlog.into(), onward, Arc::clone(cluster));
     Sse::new(stream).keep_alive(KeepAlive::new().interval(LIVE_KEEP_ALIVE)).into_response()
 }
 
@@ -361,13 +364,17 @@ fn live_stream(
         match onward.recv().await {
             Ok(event) => Some((Ok(Event::default().data(&*event)), (None, backlog, onward, cluster))),
             Err(RecvError::Lagged(missed)) => {
-                let hello = Event::default().event("hello").json_data(cluster.describe()).ok();
+                let hello = Some(describe(&*cluster));
                 let event = Event::default().data(&*gap(missed));
                 Some((Ok(event), (hello, backlog, onward, cluster)))
             }
             Err(RecvError::Closed) => None,
         }
     })
+}
+
+fn describe(cluster: &dyn LiveCluster) -> Event {
+    Event::default().event("hello").data(json!(cluster.describe()).to_string())
 }
 
 async fn act(State(shared): App, body: Bytes) -> Response {
@@ -385,7 +392,7 @@ async fn act(State(shared): App, body: Bytes) -> Response {
         );
     }
     match cluster.act(&action) {
-        Ok(()) => Json(json!({ "done": true })).into_response(),
+        Ok(()) => json_response(json!({ "done": true })),
         Err(ActionError(why)) => refuse(StatusCode::CONFLICT, why),
     }
 }
@@ -393,7 +400,7 @@ async fn act(State(shared): App, body: Bytes) -> Response {
 /// Lists the processes of the live cluster, and the cut links.
 async fn members(State(shared): App) -> Response {
     let Some((cluster, feed)) = &shared.live else { return no_live() };
-    Json(json!({"nodes": cluster.describe().nodes, "cuts": feed.cuts()})).into_response()
+    json_response(json!({"nodes": cluster.describe().nodes, "cuts": feed.cuts()}))
 }
 
 /// Forwards a request to a member of the live cluster.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde_json::value::RawValue;
+use serde_core::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::{InvalidOperation, Model};
@@ -288,12 +288,16 @@ impl Cache {
 
     /// Keeps each state as text, so that the order of its keys and the digits of its numbers stay the same.
     fn parse(&mut self, answer: &str) -> Option<Response> {
-        let mut fields: BTreeMap<String, &RawValue> = serde_json::from_str(answer).ok()?;
-        let is_per_key = fields.remove("per_key").map_or(Some(false), |value| value.get().parse().ok())?;
+        serde_json::from_str::<IgnoredAny>(answer).ok()?;
+        let answer = compact(answer);
+        let parts = items(answer.strip_prefix('{')?.strip_suffix('}')?);
+        let named = parts.chunks(2).map(|pair| Some((serde_json::from_str(pair[0]).ok()?, *pair.get(1)?)));
+        let mut fields: BTreeMap<String, &str> = named.collect::<Option<_>>()?;
+        let is_per_key = fields.remove("per_key").map_or(Some(false), |value| value.parse().ok())?;
         let listed = fields.remove("states").filter(|_| fields.is_empty())?;
-        let listed: Vec<&RawValue> = serde_json::from_str(listed.get()).ok()?;
+        let listed = items(listed.strip_prefix('[')?.strip_suffix(']')?);
 
-        let mut states: Vec<u32> = listed.iter().map(|state| self.number(&compact(state.get()))).collect();
+        let mut states: Vec<u32> = listed.iter().map(|state| self.number(state)).collect();
         states.sort_unstable();
         states.dedup();
         Some(Response { states, is_per_key })
@@ -338,6 +342,29 @@ fn compact(text: &str) -> String {
         rest = after;
     }
     compact
+}
+
+/// Splits the inside of a compact JSON array or object at its own commas and colons.
+fn items(text: &str) -> Vec<&str> {
+    let mut items = Vec::new();
+    let mut depth = 0_usize;
+    let mut start = 0;
+    let mut at = 0;
+    while let Some(byte) = text.as_bytes().get(at) {
+        match byte {
+            b'"' => at = exact::end_of_string(text.as_bytes(), at) - 1,
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            b',' | b':' if depth == 0 => {
+                items.push(&text[start..at]);
+                start = at + 1;
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    items.extend(Some(&text[start..]).filter(|last| !last.is_empty()));
+    items
 }
 
 fn quoted(text: &str) -> String {
