@@ -1,7 +1,7 @@
 //! Settings and reports of the adapter for a database.
 
 use std::time::Duration;
-use synod_protocols::commit::{Decision, TxnId};
+use synod_protocols::commit::TxnId;
 
 /// Timeouts of the adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct Timing {
     /// Timeout of a response from PostgreSQL, after which the connection counts as lost. For a client's work
     /// it begins at the transaction's deadline. Default 5 s.
     pub answer: Duration,
-    /// Maximum idle time of a transaction with work before phase 1. Default 5 s.
+    /// Maximum idle time of an open transaction, after which PostgreSQL releases its locks. Default 5 s.
     pub open: Duration,
 }
 
@@ -39,19 +39,6 @@ pub struct InDoubt {
     /// Tables that it has locked or in which it has locked rows, at most 100. PostgreSQL does not list the
     /// rows.
     pub locks: Vec<String>,
-}
-
-/// Heuristic damage: a transaction has ended in this database differently than its coordinator decided. It is
-/// no longer atomic, and must be repaired manually.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// The transaction.
-    pub txn: TxnId,
-    /// Outcome in this database. `None` if the transaction is neither prepared nor marked: it was rolled back
-    /// with SQL, or this is another database than the one that prepared it.
-    pub here: Option<Decision>,
-    /// Decision of the coordinator.
-    pub decided: Decision,
 }
 
 /// Failure of a request to a database. The message is for the user.

@@ -157,20 +157,53 @@ fn members_use_tls_to_databases_and_other_clusters() {
     let key = format!("ssl_key_file={}", file("member.key"));
     let settings = ["max_prepared_transactions=8", "ssl=on", &certificate, &key];
     let database = database::Server::start(&settings);
-    let url = format!("{}?sslmode=verify-full", database.url("postgres"));
-    run(&here, &["participant", "add", "ledger", "--postgres", &url]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("an event loop");
-    runtime.block_on(async {
-        let client = database.connect("postgres").await;
-        let encrypted = "SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
-                         WHERE ssl AND application_name = 'synod'";
-        let begun = Instant::now();
+    let client = runtime.block_on(database.connect("postgres"));
+    let execute = |sql: &str| runtime.block_on(client.batch_execute(sql)).expect("it is executed");
+
+    // The last database refuses TLS.
+    let rules = "hostssl plain all all reject\nhost all all all scram-sha-256\n";
+    let row = runtime.block_on(client.query_one("SHOW hba_file", &[])).expect("a setting");
+    std::fs::write(row.get::<_, &str>(0), rules).expect("written");
+    execute("SELECT pg_reload_conf()");
+
+    // Only the first member trusts the database's certificate.
+    let stranger = start(folder, "stranger", Security::default(), &[]);
+    let stranger = format!("http://{}", stranger.address);
+    let add = |endpoint: &str, name: &str, query: &str| {
+        let url = format!("{}{query}", database.url(name));
+        let identity = if endpoint == here { &IDENTITY[..] } else { &[] };
+        synod(
+            folder,
+            &[&["participant", "add", name, "--postgres", &url, "--endpoints", endpoint], identity].concat(),
+        )
+    };
+    let (code, _, error) = add(&stranger, "postgres", "?sslmode=require");
+    assert!(code == 1 && error.contains("certificate"), "{error}");
+
+    for (endpoint, name, query, is_encrypted) in [
+        (&here, "verified", "?sslmode=verify-full", true),
+        (&stranger, "preferred", "", true),
+        (&stranger, "disabled", "?sslmode=disable", false),
+        (&stranger, "plain", "", false),
+    ] {
+        execute(&format!("CREATE DATABASE {name}"));
+        let (code, _, error) = add(endpoint, name, query);
+        assert!(code == 0, "{name}: {error}");
+
         // The member connects again, to look for transactions in doubt.
-        while client.query_one(encrypted, &[]).await.expect("an answer").get::<_, i64>(0) == 0 {
-            assert!(begun.elapsed() < TIMEOUT, "no connection uses TLS");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
+        let sql = "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
+                   WHERE datname = $1 AND application_name = 'synod'";
+        let begun = Instant::now();
+        let connection = loop {
+            if let Some(row) = runtime.block_on(client.query(sql, &[&name])).expect("an answer").pop() {
+                break row;
+            }
+            assert!(begun.elapsed() < TIMEOUT, "{name} has no connection");
+            std::thread::sleep(Duration::from_millis(50));
+        };
+        assert_eq!(connection.get::<_, bool>(0), is_encrypted, "{name}");
+    }
 }
 
 #[test]

@@ -11,8 +11,9 @@
 //! A **fence** is a row of `synod_coordinators`. It contains the coordinator's latest incarnation and its
 //! floor.
 
-use super::session::{Failure, Session};
+use super::session::{Session, failure_of};
 use bytes::Bytes;
+use synod_database::{Failure, Mark, TxnState};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, HeuristicDecision, Refusal, Stamp, TxnId};
 use synod_protocols::wire::Wire;
@@ -131,32 +132,6 @@ impl Name {
     }
 }
 
-/// Recorded outcome of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
-    Committed { answer: Bytes },
-    Aborted { why: Refusal },
-}
-
-impl Mark {
-    pub(super) fn decision(&self) -> Decision {
-        match self {
-            Mark::Committed { .. } => Decision::Commit,
-            Mark::Aborted { .. } => Decision::Abort,
-        }
-    }
-}
-
-/// State of a transaction in the database.
-#[derive(Debug)]
-pub(super) struct TxnState {
-    pub(super) fence: Option<Stamp>,
-    pub(super) mark: Option<Mark>,
-    pub(super) is_prepared: bool,
-    /// Manual resolution that the coordinator has not confirmed.
-    pub(super) heuristic: Option<Decision>,
-}
-
 fn decision(committed: bool) -> Decision {
     if committed { Decision::Commit } else { Decision::Abort }
 }
@@ -171,7 +146,7 @@ pub(super) async fn look_up(session: &mut Session, txn: TxnId, name: Name) -> Re
     let Name { coordinator, participant, epoch, number } = name;
     let row = session.ask(LOOK_UP, &[&coordinator, &participant, &epoch, &number, &name.gid()]).await?;
     let row = row.ok_or_else(|| Failure::Lost("a question without an answer".into()))?;
-    let read = |error| Failure::of(&error);
+    let read = |error| failure_of(&error);
     let committed: Option<bool> = row.try_get(3).map_err(read)?;
     let detail = Bytes::from(row.try_get::<_, Option<Vec<u8>>>(4).map_err(read)?.unwrap_or_default());
     let mark = committed.map(|committed| match committed {
@@ -184,15 +159,26 @@ pub(super) async fn look_up(session: &mut Session, txn: TxnId, name: Name) -> Re
     Ok(TxnState { fence: fence(&row, txn.coordinator), mark, is_prepared, heuristic })
 }
 
+/// Commits a write that leaves nothing behind, because PostgreSQL waits for its standby only after a write.
+/// No coordinator uses the row's key, and no other session.
+pub(super) async fn write_barrier(session: &Session, name: Name) -> Result<(), Failure> {
+    let key = format!("(0, {}, 0, pg_backend_pid())", name.participant);
+    let sql = format!(
+        "INSERT INTO synod_transactions SELECT *, false, '' FROM (VALUES {key}) AS key; \
+         DELETE FROM synod_transactions WHERE (coordinator, participant, epoch, number) = {key}"
+    );
+    session.execute(&sql).await
+}
+
 /// Raises the fence durably, and returns the resulting fence.
-pub(super) async fn raise(session: &mut Session, stamp: Stamp, name: Name) -> Result<Stamp, Failure> {
+pub(super) async fn raise(session: &mut Session, stamp: Stamp, name: Name) -> Result<Option<Stamp>, Failure> {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let epoch = number(stamp.epoch);
     let floor_epoch = number(stamp.floor.epoch);
     let floor_number = number(stamp.floor.number);
     let Name { coordinator, participant, .. } = name;
     let row = session.ask(RAISE, &[&coordinator, &participant, &epoch, &floor_epoch, &floor_number]).await?;
-    Ok(row.and_then(|row| fence(&row, stamp.floor.coordinator)).unwrap_or(stamp))
+    Ok(row.and_then(|row| fence(&row, stamp.floor.coordinator)))
 }
 
 /// Reads the fence, and locks it until the end of the transaction.

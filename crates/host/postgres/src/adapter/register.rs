@@ -1,32 +1,23 @@
 //! Registration of a database: checks if it can take part, and recommends changes if not.
 
 use super::marks::{self, Name, TABLES};
-use super::session::{Failure, LoadTls, Session, Sessions};
-use super::{BEGIN, Postgres, Reply, Timing, new_incarnation, words};
+use super::pool::{LoadTls, Sessions};
+use super::session::{Session, failure_of};
+use super::url::{self, InvalidUrl};
+use super::{BEGIN, Postgres, Reply, Timing, lock};
 use std::fmt;
 use std::sync::Arc;
+use synod_database::{Failure, UNDEFINED_OBJECT, UNIQUE_VIOLATION};
 use synod_protocols::NodeId;
-use synod_protocols::commit::TxnId;
-use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use synod_protocols::commit::{Decision, TxnId};
 use tokio_postgres::error::SqlState;
 
+/// Maximum number of former logins that an adapter keeps. The oldest is forgotten.
+const FORMER_LOGINS_MAX: usize = 4;
 /// Oldest supported PostgreSQL version, as in `server_version_num`.
 const VERSION_MIN: i32 = 130_000;
 /// Oldest supported PostgreSQL version, as text.
 const VERSION_MIN_NAME: &str = "13";
-
-/// An invalid database URL. Does not contain the URL, which may include a password.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InvalidUrl(&'static str);
-
-impl fmt::Display for InvalidUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: write postgres://USER:PASSWORD@HOST:PORT/DATABASE", self.0)
-    }
-}
-
-impl std::error::Error for InvalidUrl {}
 
 /// Reason why a database cannot take part, with a recommendation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,26 +60,20 @@ impl std::error::Error for RegistrationError {}
 impl Postgres {
     /// Creates an adapter for the database at `url`, for the participant with this id. Does not connect yet.
     ///
-    /// The connection uses TLS if the URL has `sslmode=require` or `sslmode=verify-full`. Both need
-    /// [`Postgres::with_tls`], and verify the server's certificate.
+    /// After [`Postgres::with_tls`], connections use TLS if the server offers it. If the URL's `sslmode`
+    /// requires TLS, the server's certificate is verified.
     ///
     /// # Errors
     /// Fails if the URL is invalid.
     pub fn new(url: &str, participant: NodeId, timing: Timing) -> Result<Postgres, InvalidUrl> {
-        if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
-            return Err(InvalidUrl("this is not the URL of a PostgreSQL database"));
-        }
-        let config: Config = with_known_mode(url).parse().map_err(|_| InvalidUrl("the URL is invalid"))?;
-        if config.get_hosts().len() != 1 || config.get_user().is_none() || config.get_dbname().is_none() {
-            return Err(InvalidUrl("the URL must contain one host, a user and a database"));
-        }
+        let hosts = url::parse(url)?;
         Ok(Postgres {
             participant,
-            url: without_password(&config),
-            incarnation: new_incarnation(),
-            sessions: Sessions::new(config, timing),
+            url: url::without_password(&hosts),
+            sessions: Sessions::new(hosts, timing),
+            former_logins: Vec::new(),
             timing,
-            memory: Arc::default(),
+            shared: Arc::default(),
             forgetting: Default::default(),
         })
     }
@@ -96,14 +81,19 @@ impl Postgres {
     /// Sets the source of the TLS configuration. It is called for each new connection with TLS.
     #[must_use]
     pub fn with_tls(mut self, load: LoadTls) -> Postgres {
-        self.sessions.tls = load;
+        self.sessions.tls = Some(load);
         self
     }
 
     /// Continues the work of an adapter for the same database, after a change of its URL. Otherwise a
     /// late answer about a commit that `old` has acknowledged would count as heuristic damage.
     pub fn continue_from(&mut self, old: &Postgres) {
-        (self.incarnation, self.memory) = (old.incarnation, Arc::clone(&old.memory));
+        self.shared = Arc::clone(&old.shared);
+
+        let user = self.sessions.login().user;
+        *lock(&self.shared.user) = Some(user.clone());
+        let logins = std::iter::once(old.sessions.login()).chain(old.former_logins.iter().cloned());
+        self.former_logins = logins.filter(|login| login.user != user).take(FORMER_LOGINS_MAX).collect();
     }
 
     /// Returns a text that identifies the database at any address, also on a standby that has taken over.
@@ -112,13 +102,13 @@ impl Postgres {
     /// [`RegistrationError::Reach`].
     pub fn identity(&self) -> Reply<'_, Result<String, RegistrationError>> {
         Box::pin(async move {
-            let cannot = |failure| RegistrationError::Reach(words(failure));
+            let cannot = |failure: Failure| RegistrationError::Reach(failure.to_string());
             let session = self.sessions.to_decide().await.map_err(cannot)?;
             let sql = "SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database \
                        WHERE datname = current_database()";
             let row = session.within(session.client().query_one(sql, &[])).await.map_err(cannot)?;
             self.sessions.give_back(session);
-            row.try_get(0).map_err(|error| cannot(Failure::of(&error)))
+            row.try_get(0).map_err(|error| cannot(failure_of(&error)))
         })
     }
 
@@ -133,10 +123,11 @@ impl Postgres {
                 .sessions
                 .to_decide()
                 .await
-                .map_err(|failure| RegistrationError::Reach(words(failure)))?;
+                .map_err(|failure| RegistrationError::Reach(failure.to_string()))?;
             check_server(&session).await?;
             make_tables(&session).await?;
             self.try_a_promise(&mut session).await?;
+            self.await_other_owners(&session).await?;
             self.sessions.give_back(session);
             Ok(())
         })
@@ -148,27 +139,25 @@ impl Postgres {
         let probe = TxnId { coordinator: NodeId(0), epoch: 0, number: 0 };
         let too_large = || RegistrationError::Reach("the participant's id is too large".into());
         let name = Name::of(probe, self.participant).ok_or_else(too_large)?;
-        let roll_back = format!("ROLLBACK PREPARED '{}'", name.gid());
         let tried = async {
-            match session.execute(&roll_back).await {
-                Err(failure) if !failure.is(&SqlState::UNDEFINED_OBJECT) => return Err(failure),
+            match self.end_prepared(session, name, Decision::Abort).await {
+                Err(failure) if !failure.is(UNDEFINED_OBJECT) => return Err(failure),
                 _ => {}
             }
             session.execute(BEGIN).await?;
             marks::mark_commit(session, name).await?;
             session.execute(&format!("PREPARE TRANSACTION '{}'", name.gid())).await?;
-            session.execute(&roll_back).await?;
+            self.end_prepared(session, name, Decision::Abort).await?;
             marks::look_up(session, probe, name).await
         };
         tried.await.map(drop).map_err(|failure| match failure {
-            failure if failure.is(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            failure if failure.is(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
                 RegistrationError::Permission(format!(
-                    "{}. Grant this user SELECT, INSERT, UPDATE and DELETE on synod_transactions, \
-                 synod_coordinators and synod_heuristics",
-                    words(failure)
+                    "{failure}. Grant this user SELECT, INSERT, UPDATE and DELETE on synod_transactions, \
+                     synod_coordinators and synod_heuristics"
                 ))
             }
-            failure => RegistrationError::Prepare(words(failure)),
+            failure => RegistrationError::Prepare(failure.to_string()),
         })
     }
 }
@@ -177,8 +166,8 @@ async fn check_server(session: &Session) -> Result<(), RegistrationError> {
     let sql = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), pg_is_in_recovery(), \
                current_setting('max_prepared_transactions')::int, current_setting('fsync')::bool";
     let row = session.within(session.client().query_one(sql, &[])).await;
-    let row = row.map_err(|failure| RegistrationError::Reach(words(failure)))?;
-    let read = |error: tokio_postgres::Error| RegistrationError::Reach(words(Failure::of(&error)));
+    let row = row.map_err(|failure| RegistrationError::Reach(failure.to_string()))?;
+    let read = |error: tokio_postgres::Error| RegistrationError::Reach(failure_of(&error).to_string());
     let number: i32 = row.try_get(0).map_err(read)?;
     let found: String = row.try_get(1).map_err(read)?;
     if number < VERSION_MIN {
@@ -208,43 +197,18 @@ async fn make_tables(session: &Session) -> Result<(), RegistrationError> {
     let sql = "SELECT to_regclass('synod_transactions') IS NOT NULL AND to_regclass('synod_coordinators') IS NOT NULL \
                AND to_regclass('synod_heuristics') IS NOT NULL";
     let row = session.within(session.client().query_one(sql, &[])).await;
-    let are_there = row.and_then(|row| row.try_get::<_, bool>(0).map_err(|error| Failure::of(&error)));
-    if are_there.map_err(|failure| RegistrationError::Reach(words(failure)))? {
+    let are_there = row.and_then(|row| row.try_get::<_, bool>(0).map_err(|error| failure_of(&error)));
+    if are_there.map_err(|failure| RegistrationError::Reach(failure.to_string()))? {
         return Ok(());
     }
     match session.execute(TABLES).await {
         Ok(()) => Ok(()),
         // Another session has created them concurrently.
-        Err(failure) if failure.is(&SqlState::UNIQUE_VIOLATION) || failure.is(&SqlState::DUPLICATE_TABLE) => {
+        Err(failure) if failure.is(UNIQUE_VIOLATION) || failure.is(SqlState::DUPLICATE_TABLE.code()) => {
             Ok(())
         }
         Err(failure) => Err(RegistrationError::Permission(format!(
-            "{}. Allow this user to create tables, or create them as another user: {TABLES}",
-            words(failure)
+            "{failure}. Allow this user to create tables, or create them as another user: {TABLES}"
         ))),
-    }
-}
-
-fn without_password(config: &Config) -> String {
-    let host = match config.get_hosts().first() {
-        Some(Host::Tcp(name)) => name.clone(),
-        #[cfg(unix)]
-        Some(Host::Unix(path)) => path.display().to_string(),
-        None => String::new(),
-    };
-    let port = config.get_ports().first().copied().unwrap_or(5432);
-    let user = config.get_user().unwrap_or_default();
-    let database = config.get_dbname().unwrap_or_default();
-    let mode = if config.get_ssl_mode() == SslMode::Require { "?sslmode=require" } else { "" };
-    format!("postgres://{user}@{host}:{port}/{database}{mode}")
-}
-
-/// Replaces `verify-full` by `require`, the client library's only name for a mandatory TLS connection.
-fn with_known_mode(url: &str) -> String {
-    match url.rsplit_once('?') {
-        Some((place, options)) => {
-            format!("{place}?{}", options.replacen("sslmode=verify-full", "sslmode=require", 1))
-        }
-        None => url.to_owned(),
     }
 }

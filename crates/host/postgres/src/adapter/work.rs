@@ -1,23 +1,35 @@
 //! Work of a transaction in a database: SQL statements, with the expected number of rows.
 
-use super::session::{Failure, Session};
+use super::session::{Session, failure_of};
+use super::syntax;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::pin::pin;
+use synod_database::Failure;
 use synod_protocols::commit::{Refusal, one_line};
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
+use tokio_postgres::{SimpleQueryMessage, Statement};
 
 /// Maximum number of statements in a piece of work.
 const STATEMENTS_MAX: usize = 64;
 /// Maximum number of rows that a statement can return.
 const ROWS_MAX: usize = 1_000;
 /// Maximum size of the JSON result of a piece of work, in bytes.
-pub(super) const ANSWER_BYTES_MAX: usize = 256 << 10;
+const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// Number of decimal digits that a floating-point number always keeps.
 const EXACT_DIGITS: usize = f64::DIGITS as usize;
 /// Allowed first keywords of a statement. None of them can begin or end a transaction.
 const ALLOWED: [&str; 8] = ["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "VALUES", "TABLE"];
+
+/// Returns a row for each table of the open transaction that was rewritten after its snapshot was taken, for
+/// example by `ALTER TABLE`. Such a table appears empty ("Caveats" of MVCC in PostgreSQL's manual). Ids below
+/// 16384 belong to the system.
+const REWRITTEN: &str = "\
+SELECT l.relation::regclass AS rewritten FROM pg_locks l LEFT JOIN pg_class c ON c.oid = l.relation
+WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND l.mode <> 'SIReadLock' AND l.relation >= 16384
+  AND pg_relation_filenode(l.relation) <> coalesce(c.relfilenode, 0)";
 
 /// A statement from a client.
 #[derive(Debug, Deserialize)]
@@ -44,9 +56,8 @@ pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
         if statement.sql.contains('\0') {
             return Err(Failure::invalid("a statement contains a zero byte: remove it"));
         }
-        let word: String =
-            statement.sql.trim_start().chars().take_while(|letter| letter.is_ascii_alphabetic()).collect();
-        if !ALLOWED.iter().any(|allowed| allowed.eq_ignore_ascii_case(&word)) {
+        let word = syntax::first_word(&statement.sql);
+        if !ALLOWED.iter().any(|allowed| allowed.eq_ignore_ascii_case(word)) {
             let why = format!("a statement cannot begin with {word:?}: use one of {}", ALLOWED.join(", "));
             return Err(Failure::invalid(why));
         }
@@ -56,6 +67,9 @@ pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
 
 /// Executes work inside the session's open transaction. Returns a JSON list with the number of rows and the
 /// returned rows of each statement. After an error, the transaction can only be rolled back.
+///
+/// The work may take another role, which would then own the prepared transaction, or turn off synchronous
+/// commits. So it ends with its deferred triggers, and the session's role and settings are restored.
 pub(super) async fn run(
     session: &mut Session,
     work: &[Sql],
@@ -71,6 +85,7 @@ pub(super) async fn run(
         session.renew_limit().await?;
         let (rows, values) = run_one(session, statement, &mut bytes).await?;
         if statement.rows.is_some_and(|expected| expected != rows) {
+            check_snapshot(session, REWRITTEN).await?;
             let expected = statement.rows.unwrap_or_default();
             let why = format!(
                 "statement {} affected {rows} rows instead of {expected}: {}",
@@ -84,17 +99,32 @@ pub(super) async fn run(
             None => json!({"rows": rows}),
         });
     }
+
+    let ending = format!("SET CONSTRAINTS ALL IMMEDIATE; {}; {REWRITTEN}", session.restoration());
+    check_snapshot(session, &ending).await?;
     Ok(Bytes::from(Value::Array(answers).to_string()))
 }
 
+/// Executes statements that end with [`REWRITTEN`], and fails if that finds a table.
+async fn check_snapshot(session: &Session, statements: &str) -> Result<(), Failure> {
+    let messages = session.within(session.client().simple_query(statements)).await?;
+    let rewritten = messages.iter().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.try_get("rewritten").ok()?,
+        _ => None,
+    });
+    let Some(table) = rewritten else { return Ok(()) };
+    let why = one_line(&format!("{table} was rewritten during the transaction: try again"));
+    Err(Failure::Work(Refusal::Conflict { why }))
+}
+
 async fn run_one(
-    session: &mut Session,
+    session: &Session,
     statement: &Sql,
     bytes: &mut usize,
 ) -> Result<(u64, Option<Vec<Value>>), Failure> {
     let parameters = statement.parameters.iter().map(Parameter::of).collect::<Result<Vec<_>, _>>()?;
-    let prepared = session.prepare(&statement.sql).await?;
-    let expected = prepared.statement.params().len();
+    let prepared = prepare(session, &statement.sql).await?;
+    let expected = prepared.params().len();
     if expected != parameters.len() {
         let given = parameters.len();
         return Err(Failure::invalid(format!(
@@ -102,14 +132,14 @@ async fn run_one(
         )));
     }
     let client = session.client();
-    if !prepared.gives_rows {
-        let rows = session.within(client.execute_raw(&prepared.statement, &parameters)).await?;
+    if prepared.columns().is_empty() {
+        let rows = session.within(client.execute_raw(&prepared, &parameters)).await?;
         return Ok((rows, None));
     }
-    let mut rows = pin!(session.within(client.query_raw(&prepared.statement, &parameters)).await?);
+    let mut rows = pin!(session.within(client.query_raw(&prepared, &parameters)).await?);
     let mut values = Vec::new();
     while let Some(row) = session.within(next(rows.as_mut())).await? {
-        let text: String = row.try_get(0).map_err(|error| Failure::of(&error))?;
+        let text: String = row.try_get(0).map_err(|error| failure_of(&error))?;
         *bytes += text.len();
         if values.len() >= ROWS_MAX || *bytes > ANSWER_BYTES_MAX {
             let why =
@@ -119,6 +149,28 @@ async fn run_one(
         values.push(serde_json::from_str(&quote_long_numbers(&text)).unwrap_or(Value::String(text)));
     }
     Ok((values.len() as u64, Some(values)))
+}
+
+/// Prepares a client's statement. Its rows have one column of JSON, so that all types are handled alike.
+///
+/// It is never cached: PostgreSQL infers the types of parameters once, and would round their values to those
+/// types after a column has changed. Until the transaction ends, its locks prevent such a change.
+async fn prepare(session: &Session, sql: &str) -> Result<Statement, Failure> {
+    let statement = session.within(session.client().prepare(sql)).await?;
+    if statement.columns().is_empty() {
+        return Ok(statement);
+    }
+    let mut names = BTreeSet::new();
+    if let Some(column) = statement.columns().iter().find(|column| !names.insert(column.name())) {
+        let why = format!("two columns have the name {:?}: rename one with AS", column.name());
+        return Err(Failure::invalid(why));
+    }
+
+    // A row that is too large is cut before it is sent, and then refused.
+    let most = ANSWER_BYTES_MAX + 1;
+    let with = syntax::as_with_clause(sql, "synod_rows");
+    let as_json = format!("{with} SELECT left(row_to_json(synod_rows.*)::text, {most}) FROM synod_rows");
+    session.within(session.client().prepare(&as_json)).await
 }
 
 /// True if a number in JSON's notation stays the same in a 64-bit integer or a floating-point number.

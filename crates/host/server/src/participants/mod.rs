@@ -44,10 +44,20 @@ pub(crate) fn database(
     participant: synod_protocols::NodeId,
     shows_certificate: bool,
 ) -> Result<Postgres, InvalidUrl> {
-    use synod_runtime::tls::outgoing::client;
+    use synod_postgres::Verification;
+    use synod_runtime::tls::{Client, ClientFiles, TlsError, outgoing};
+
+    fn tls(verification: Verification, shows_certificate: bool) -> Result<rustls::ClientConfig, TlsError> {
+        let unverified = ClientFiles { skip_verification: true, ..ClientFiles::default() };
+        Ok(match verification {
+            Verification::Full => outgoing::client(shows_certificate)?.without_protocol(),
+            Verification::None => Client::new(&unverified)?.without_protocol(),
+        })
+    }
+
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {
-        true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),
-        false => adapter.with_tls(|| Ok(client(false)?.without_protocol())),
+        true => adapter.with_tls(|verification| Ok(tls(verification, true)?)),
+        false => adapter.with_tls(|verification| Ok(tls(verification, false)?)),
     })
 }

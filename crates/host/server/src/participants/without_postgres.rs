@@ -37,12 +37,7 @@ impl Postgres {
         Err(MISSING)
     }
 
-    pub(crate) async fn handle(
-        &self,
-        _from: NodeId,
-        _message: Message,
-        _time_left: Duration,
-    ) -> Vec<Message> {
+    pub(crate) async fn handle(&self, _message: Message, _time_left: Duration) -> Vec<Message> {
         Vec::new()
     }
 
@@ -56,6 +51,10 @@ impl Postgres {
 
     pub(crate) async fn resolve(&self, _: TxnId, _: Decision) -> Result<Result<(), CannotResolve>, String> {
         Err(MISSING.into())
+    }
+
+    pub(crate) fn trouble(&self) -> Option<String> {
+        None
     }
 
     pub(crate) fn lost(&self) -> Vec<TxnId> {

@@ -1,6 +1,10 @@
 //! PostgreSQL as a participant of two-phase commit. The server is real and gets killed, and the coordinator
 //! crashes.
 
+mod failovers;
+mod roles;
+mod statements;
+
 use crate::external::coordinator::{Death, Journal, Running};
 use crate::external::database::{PASSWORD, Server};
 use crate::external::proxy::{Cut, Proxy};
@@ -103,6 +107,13 @@ fn add(account: &str, amount: i64) -> Bytes {
     Bytes::from(work.to_string())
 }
 
+/// Work that consists of these statements, without parameters.
+fn statements(all: &[&str]) -> Bytes {
+    Bytes::from(
+        serde_json::Value::from_iter(all.iter().map(|sql| serde_json::json!({"sql": sql}))).to_string(),
+    )
+}
+
 /// A transfer of $100 from a at the first bank to b at the second.
 fn transfer() -> BTreeMap<NodeId, Bytes> {
     BTreeMap::from([(ONE, add("a", -100)), (TWO, add("b", 100))])
@@ -152,13 +163,6 @@ impl Says {
         }
     }
 
-    fn work(self, number: u64, sequence: u64, work: &Bytes) -> Message {
-        let stamp = self.stamp();
-        let txn = self.txn(number);
-        let work = work.clone();
-        Message::Work { stamp, txn, sequence, addresses: vec![COORDINATOR], work }
-    }
-
     fn decide(self, number: u64, decision: Decision) -> Message {
         Message::Decide { stamp: self.stamp(), txn: self.txn(number), decision }
     }
@@ -166,7 +170,7 @@ impl Says {
 
 /// Sends a message and returns the answer, if there is one.
 async fn say(adapter: &Postgres, message: Message) -> Option<Message> {
-    let mut answers = adapter.handle(COORDINATOR, message, TIMEOUT).await;
+    let mut answers = adapter.handle(message, TIMEOUT).await;
     assert!(answers.len() <= 1, "more than one answer: {answers:?}");
     answers.pop()
 }
@@ -276,13 +280,13 @@ fn an_abort_during_the_work_leaves_no_lock() {
         let work = add("a", -100);
         let lock = "BEGIN; SET LOCAL lock_timeout = '20s'; SELECT FROM accounts FOR UPDATE";
         client.batch_execute(lock).await.expect("the accounts are free");
-        for (number, message) in [(1, SAYS.prepare(1, &work)), (2, SAYS.work(2, 0, &work))] {
+        for number in [1, 2] {
             let abort = async {
                 banks.until_locks_are_awaited(1).await;
                 say(one, SAYS.decide(number, Decision::Abort)).await;
                 client.batch_execute("ROLLBACK").await.expect("the lock is released");
             };
-            assert_eq!(tokio::join!(say(one, message), abort).0, None);
+            assert_eq!(tokio::join!(say(one, SAYS.prepare(number, &work)), abort).0, None);
             client.batch_execute(lock).await.expect("the accounts are free again");
         }
     });
@@ -428,7 +432,7 @@ fn statements_run_until_the_deadline_of_their_transaction_and_a_timeout_does_not
 
         let work = sleep(&[0.4, 0.4, 0.4]);
         for message in [SAYS.prepare(2, &work), SAYS.one_phase(3, &work)] {
-            let refusal = no(one.handle(COORDINATOR, message, second).await.pop());
+            let refusal = no(one.handle(message, second).await.pop());
             assert_eq!(refusal.name(), "unavailable", "{refusal:?}");
         }
     });
@@ -719,7 +723,6 @@ fn earlier_incarnations_of_the_coordinator_are_fenced() {
         let fenced = Some(Message::Fenced { coordinator: COORDINATOR, epoch: 4 });
         assert_eq!(say(&another, old.prepare(2, &work)).await, fenced);
         assert_eq!(say(&another, old.one_phase(3, &work)).await, fenced);
-        assert_eq!(say(&another, old.work(4, 0, &work)).await, fenced);
         assert_eq!(say(&another, old.decide(1, Decision::Commit)).await, fenced);
         assert_eq!(banks.in_doubt().await, 2);
         // The new epoch finishes the transaction of the old one, although its floor is higher.
@@ -751,55 +754,6 @@ fn earlier_incarnations_of_the_coordinator_are_fenced() {
 }
 
 #[test]
-fn work_in_several_messages_is_one_transaction() {
-    run(async {
-        let banks = Banks::start().await;
-        let one = banks.one();
-        let prepare = |number: u64, incarnation: u64| {
-            let stamp = SAYS.stamp();
-            let txn = SAYS.txn(number);
-            Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation, work: None }
-        };
-        let incarnation = |answer: Option<Message>| match answer {
-            Some(Message::Worked { incarnation, .. }) => incarnation,
-            other => panic!("not worked: {other:?}"),
-        };
-        incarnation(say(one, SAYS.work(1, 0, &add("a", -100))).await);
-        let its = incarnation(say(one, SAYS.work(1, 1, &add("b", 100))).await);
-        incarnation(say(one, SAYS.work(1, 1, &add("b", 100))).await);
-        assert_eq!(banks.balance(ONE, "a").await, 1_000, "nobody sees it yet");
-        assert!(is_yes(&say(one, prepare(1, its)).await), "{:?}", one.trouble());
-        say(one, SAYS.decide(1, Decision::Commit)).await.expect("acknowledged");
-        assert_eq!((banks.balance(ONE, "a").await, banks.balance(ONE, "b").await), (900, 100));
-
-        // A branch without changes ends with its vote. Another participant that asks about it is not told
-        // that there was no vote.
-        let read = Bytes::from(r#"[{"sql":"select balance from accounts"}]"#);
-        let its = incarnation(say(one, SAYS.work(2, 0, &read)).await);
-        for _ in 0..2 {
-            let vote = say(one, prepare(2, its)).await;
-            assert!(matches!(vote, Some(Message::Vote { vote: Vote::ReadOnly, .. })), "{vote:?}");
-        }
-        assert_eq!(say(one, Message::Ask { txn: SAYS.txn(2), incarnation: its }).await, None);
-
-        // The work is lost for another adapter, which must refuse to prepare it.
-        let its = incarnation(say(one, SAYS.work(3, 0, &add("a", -100))).await);
-        let another = adapter(&banks.server.url("bank1"), ONE);
-        assert_eq!(no(say(&another, prepare(3, its)).await), Refusal::Over);
-        assert_eq!(no(say(&another, SAYS.work(3, 1, &read)).await), Refusal::Over);
-        say(one, SAYS.decide(3, Decision::Abort)).await;
-
-        // If one piece of the work is refused, the earlier ones are undone.
-        incarnation(say(one, SAYS.work(4, 0, &add("a", -100))).await);
-        assert!(why(say(one, SAYS.work(4, 1, &add("nobody", 1))).await).contains("affected 0 rows"));
-        assert_eq!(no(say(one, prepare(4, its)).await), Refusal::Over);
-        assert!(is_yes(&say(one, SAYS.prepare(5, &add("a", -1))).await), "no lock is left");
-        say(one, SAYS.decide(5, Decision::Abort)).await;
-        assert_eq!((banks.balance(ONE, "a").await, banks.in_doubt().await), (900, 0));
-    });
-}
-
-#[test]
 fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
     run(async {
         let banks = Banks::start().await;
@@ -816,16 +770,6 @@ fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
 
         assert_eq!(say(one, ask(2)).await, Some(tell(2, Decision::Abort)));
         assert_eq!(no(say(one, SAYS.prepare(2, &work)).await), Refusal::Over, "it has said abort");
-
-        let Message::Prepare { stamp, txn, addresses, incarnation, work, .. } = SAYS.prepare(3, &work) else {
-            return;
-        };
-        let peers = vec![synod_protocols::commit::Peer { id: TWO, incarnation: 0 }];
-        assert!(is_yes(
-            &say(one, Message::Prepare { stamp, txn, addresses, peers, incarnation, work }).await
-        ));
-        one.handle(TWO, tell(3, Decision::Commit), TIMEOUT).await;
-        assert_eq!((banks.in_doubt().await, banks.balance(ONE, "a").await), (0, 800));
     });
 }
 
@@ -850,8 +794,7 @@ fn registration_refuses_databases_without_prepared_transactions() {
         }
         let malformed = [
             "mysql://u:hunter2@h/d",
-            "postgres://u:hunter2@h/d?nonsense=hunter2",
-            "postgres://u:hunter2@h/d?sslmode=verify-ca",
+            "postgres://u:hunter2@h/d?hunter2",
             "postgres://u:hunter2@h",
             "host=h password=hunter2",
         ];

@@ -29,6 +29,17 @@ struct Database {
     /// Description that the adapter was created from. The registry may have a newer one.
     description: Bytes,
     adapter: Arc<Postgres>,
+    /// The adapter's last error that was logged.
+    trouble: Option<String>,
+}
+
+impl Database {
+    fn log_new_trouble(&mut self) {
+        if let Some(trouble) = self.adapter.trouble().filter(|it| Some(it) != self.trouble.as_ref()) {
+            tracing::warn!("a transaction at {} has to wait: {trouble}", self.adapter.url());
+            self.trouble = Some(trouble);
+        }
+    }
 }
 
 impl Databases {
@@ -43,7 +54,7 @@ impl Databases {
         let Some(adapter) = self.adapter(registry, to) else { return };
         let mailbox = mailbox.clone();
         spawn_local(async move {
-            for message in adapter.handle(from, message, time_left).await {
+            for message in adapter.handle(message, time_left).await {
                 mailbox.send(ParticipantEvent::Message(ProcessMessage { from: to, to: from, message }));
             }
             for Damage { txn, here, decided } in adapter.take_news() {
@@ -55,6 +66,7 @@ impl Databases {
     /// Asks the coordinator for the decision on every transaction that is prepared, or heuristically decided,
     /// in a database.
     pub(super) fn sweep(&mut self, registry: &Registry, mailbox: &Mailbox, coordinator: NodeId) {
+        self.databases.iter_mut().for_each(|(_, database)| database.log_new_trouble());
         for (id, adapter) in self.all(registry) {
             let mailbox = mailbox.clone();
             spawn_local(async move {
@@ -100,7 +112,7 @@ impl Databases {
         let adapter = Arc::new(adapter);
         let description = external.description.clone();
         let known = Arc::clone(&adapter);
-        self.databases.insert(id, Database { description, adapter: known });
+        self.databases.insert(id, Database { description, adapter: known, trouble: None });
         Some(adapter)
     }
 }

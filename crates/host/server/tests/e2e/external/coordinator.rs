@@ -223,9 +223,8 @@ impl Host {
     fn send(&self, to: NodeId, message: Message) {
         let adapter = Arc::clone(&self.adapters[&to]);
         let responses = self.responses.clone();
-        let me = NodeId(u64::MAX);
         tokio::spawn(async move {
-            for answer in adapter.handle(me, message, std::time::Duration::from_secs(120)).await {
+            for answer in adapter.handle(message, std::time::Duration::from_secs(120)).await {
                 let _ = responses.send((to, answer));
             }
         });

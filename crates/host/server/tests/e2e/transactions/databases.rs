@@ -113,7 +113,7 @@ fn a_registered_database_takes_part_and_its_password_is_never_shown() {
     assert_eq!(ledger.balance(), 899);
 
     for (form, status, reason) in [
-        (json!({"kind": "postgres", "url": "postgres://u:hunter2@h"}), 400, "must contain one host"),
+        (json!({"kind": "postgres", "url": "postgres://u:hunter2@h"}), 400, "at least one host"),
         (json!({"kind": "http", "url": "ftp://bank"}), 400, "neither with http://"),
         (json!({"kind": "fax", "url": "hunter2"}), 400, "is invalid"),
         (
