@@ -50,7 +50,14 @@ fn run(name: &str, faults: &str, seed: u64, situations: &mut Situations) -> Resu
         until: Span::secs(
             if matches!(
                 name,
-                "service" | "keyspaces" | "ranges" | "recovery" | "joining" | "upgrades" | "weak"
+                "service"
+                    | "keyspaces"
+                    | "ranges"
+                    | "recovery"
+                    | "joining"
+                    | "upgrades"
+                    | "weak"
+                    | "database"
             ) {
                 10
             } else {

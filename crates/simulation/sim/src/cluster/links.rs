@@ -144,10 +144,8 @@ impl Cluster<'_> {
             }
             ParticipantEffect::Sweep
             | ParticipantEffect::Disconnect
-            | ParticipantEffect::SendToService(..) => {}
-            ParticipantEffect::SendToDatabase(..) => {
-                unreachable!("no workload registers such a participant")
-            }
+            | ParticipantEffect::SendToService(..)
+            | ParticipantEffect::SendToDatabase(..) => {}
         }
     }
 

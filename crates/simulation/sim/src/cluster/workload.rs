@@ -158,6 +158,11 @@ impl Cluster<'_> {
         self.run.now < self.faults_end
     }
 
+    /// Returns a number that changes when a machine restarts.
+    pub(crate) fn incarnation(&self, member: u8) -> u32 {
+        self.node(member).state.incarnation
+    }
+
     /// Crashes a machine after `delay`, and starts it again after `downtime` or at the end of the faults.
     pub(crate) fn crash_later(&mut self, member: u8, delay: u64, downtime: u64) {
         let at = self.run.now + delay;

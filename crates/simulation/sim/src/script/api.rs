@@ -28,6 +28,8 @@ pub enum Api {
     DeletedKeys,
     /// Causal and eventual keyspaces, with backups and the checks before removals.
     Weak,
+    /// Transfers with a PostgreSQL database that loses its standby, restarts and fails over.
+    Database,
 }
 
 impl Api {
@@ -57,6 +59,7 @@ impl Api {
             Api::Recovery => "recovery",
             Api::Upgrades => "upgrades",
             Api::DeletedKeys => "deleted-keys",
+            Api::Database => "database",
         }
     }
 }
@@ -65,7 +68,9 @@ impl std::str::FromStr for Api {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Api, Invalid> {
-        let all = || Api::ALL.iter().copied().chain([Api::Recovery, Api::Upgrades, Api::DeletedKeys]);
+        let all = || {
+            Api::ALL.iter().copied().chain([Api::Recovery, Api::Upgrades, Api::DeletedKeys, Api::Database])
+        };
         all().find(|api| api.name() == text).ok_or_else(|| {
             let names: Vec<_> = all().map(Api::name).collect();
             Invalid(format!("there is no API `{text}`; use one of {}", names.join(", ")))

@@ -596,6 +596,6 @@ impl Script {
 
     /// True if clients use keyspaces.
     pub(crate) fn has_keyspaces(&self) -> bool {
-        self.groups > 1 || self.apis.contains(&Api::Keyspaces)
+        self.groups > 1 || self.apis.contains(&Api::Keyspaces) || self.apis.contains(&Api::Database)
     }
 }

@@ -7,6 +7,7 @@ mod adversary;
 pub(crate) mod bank_service;
 mod clocks;
 mod consul;
+mod database;
 mod deleted_keys;
 mod etcd;
 mod holders;
@@ -85,6 +86,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         Api::Jobs => jobs::ALL.to_vec(),
         Api::Weak => [weak::ALL, situations::WEAK_LOGS].concat(),
         Api::Adversary => [adversary::ALL, situations::CONNECTIONS].concat(),
+        Api::Database => database::ALL.to_vec(),
         Api::DeletedKeys => Vec::new(),
         Api::Upgrades => upgrades::ALL.to_vec(),
         Api::Ranges => [ranges::ALL, joining::ALL, situations::IN_GROUPS].concat(),
@@ -116,6 +118,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
         Api::Adversary => Box::new(adversary::Adversary::new(script)),
         Api::Ranges => Box::new(ranges::Ranges::new(script)),
         Api::Recovery => Box::new(recovery::Recoveries::new(script)),
+        Api::Database => Box::new(database::Database::new(script)),
         Api::DeletedKeys => Box::new(deleted_keys::DeletedKeys::new()),
         Api::Upgrades => Box::new(upgrades::Upgrades::new(script)),
     }

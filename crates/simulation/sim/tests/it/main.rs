@@ -3,6 +3,7 @@
 mod adversary;
 mod bank;
 mod coordination;
+mod database;
 mod effort;
 mod figures;
 mod flp;

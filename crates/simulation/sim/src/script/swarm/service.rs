@@ -163,7 +163,13 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Adversary | Api::Jobs | Api::Weak | Api::Recovery | Api::Upgrades | Api::DeletedKeys => {
+            Api::Adversary
+            | Api::Jobs
+            | Api::Weak
+            | Api::Recovery
+            | Api::Upgrades
+            | Api::DeletedKeys
+            | Api::Database => {
                 continue;
             }
         };
