@@ -33,7 +33,7 @@ NOW_MS = int(time.time() * 1000)
 # Each kind of callback, with the one that must come before it.
 KINDS = {"action": None, "compensation": "action", "prepare": None, "commit": "prepare", "abort": "prepare"}
 
-logging.getLogger("synod").disabled = True
+logging.getLogger("synod").addHandler(logging.NullHandler())
 
 
 async def settled(result):

@@ -314,6 +314,57 @@ class Orders(Case):
         )
         self.assertRaises(synod.OutcomeUnknown, self.through(proxy).transact, increment, order_id="rounds")
 
+    def test_a_failure_that_is_not_stored_says_nothing_about_an_earlier_call(self):
+        saga = synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True)
+        refusals = [error(403, "permission-denied"), error(507, "keyspace-full"), error(404, "unknown")]
+        for failure in [*refusals, abort("failed")]:
+
+            def respond(request, failure=failure):
+                return failure if request.command == "POST" else request.forward(self.address)
+
+            db = synod.Client(self.enterContext(serve(respond)), timeout=2)
+            self.addCleanup(db.close)
+            for function in (increment, lambda tx: tx.put("a", 1)):
+                self.assertRaises(synod.OutcomeUnknown, db.transact, function, order_id="earlier")
+            if failure in refusals:
+                self.assertRaises(synod.OutcomeUnknown, db.start_saga, saga, order_id="earlier")
+
+    def test_an_invalid_plan_is_refused_only_if_it_identifies_its_order(self):
+        saga = synod.Saga("put").step("put", "bank", synod.put("a", 1), after=["missing"], pivot=True)
+        self.assert_refused("plan", self.db.start_saga, saga, order_id="invalid")
+        self.assertRaises(synod.OutcomeUnknown, self.db.start_saga, saga, order_id="invalid", fingerprint="1")
+
+    def test_a_commit_returns_after_its_acknowledgement_or_warns_of_the_slow_participant(self):
+        prepared = []
+        committed = []
+        may_commit = threading.Event()
+
+        def respond(request):
+            if request.path == "/commit":
+                may_commit.wait()
+                time.sleep(0.05)
+                committed.append(json.loads(request.body)["transaction"])
+            if request.path == "/prepare":
+                prepared.append(json.loads(request.body)["transaction"])
+            return 200, b'{"prepared": []}'
+
+        def pay(order_id):
+            self.db.transact(lambda tx: tx.enlist("cards", increment(tx)), order_id=order_id)
+
+        address = self.enterContext(serve(respond))
+        self.addCleanup(may_commit.set)
+        self.cluster.synod("participant", "add", "cards", "--http", f"http://{address}", "--two-phase")
+        for _ in ("first call", "retry"):
+            with self.assertLogs("synod") as logs:
+                pay("acknowledged/late")
+            self.assertIn("cards", logs.output[0])
+
+        may_commit.set()
+        with mock.patch("logging.Logger.warning") as warning:
+            pay(None)
+        # A busy machine can make any participant slow.
+        self.assertTrue(warning.called or prepared[-1] in committed)
+
     def test_a_function_that_fails_after_a_concurrent_call_has_committed_gets_that_result(self):
         def second(_):
             self.other.transact(increment, order_id="twice")

@@ -102,7 +102,8 @@ class AsyncClient(AsyncKeys):
 
         At most one transaction with the same `order_id` commits, even across crashes. Later calls get its
         result, which must therefore be JSON, or `OrderReused` if their `fingerprint` differs. The order is
-        kept for 30 days, or for a longer `retention` in seconds.
+        kept for 30 days, or for a longer `retention` in seconds. A failure that the cluster does not store as
+        the order's outcome raises `OutcomeUnknown`, because an earlier call may still commit.
         """
         order = make_order(order_id, fingerprint, retention)
         call: Call[T] = Call(self._transport, function, order, sequencer, self._transport.begin(timeout))
@@ -120,11 +121,10 @@ class AsyncClient(AsyncKeys):
     ) -> str:
         """Starts a saga, and returns its id. The cluster runs it to its end, even if this client crashes.
 
-        The same `order_id` returns the same saga, as in `transact`. The default `fingerprint` is the plan.
+        The same `order_id` returns the same saga, as in `transact`. By default, its `fingerprint` is what the
+        steps do.
         """
         plan = {"name": saga.name, "steps": list(saga.steps)}
-        if order_id is not None and fingerprint is None:
-            fingerprint = plan
         order = make_order(order_id, fingerprint, retention)
         deadline = self._transport.begin(timeout)
 
@@ -133,9 +133,7 @@ class AsyncClient(AsyncKeys):
         request = Request("POST", "/v1/sagas", body, headers=headers, effect=Effect.IDEMPOTENT)
         if order is None:
             return str((await self._transport.call(request, deadline))["saga"])
-        if saga_id := await order.find(self._transport, "saga", deadline):
-            return str(saga_id)
-        return str((await order.submit(self._transport, request, deadline))["saga"])
+        return str((await order.start_saga(self._transport, request, deadline))["saga"])
 
     async def wait_for_saga(self, saga_id: str, *, timeout: float | None = None) -> SagaStatus:
         """Waits until a saga has ended. Otherwise raises `OutcomeUnknown`, and the saga continues."""

@@ -6,7 +6,7 @@ class Error(Exception):
 
 
 class NotApplied(Error):
-    """The call has had no effect, and never will."""
+    """The call has had no effect, and never will. With an order id, that also holds for earlier calls."""
 
 
 class Unavailable(NotApplied):
@@ -36,7 +36,7 @@ class OutcomeUnknown(Error):
 
 
 class OrderReused(Error):
-    """The order id was used before with another fingerprint. That earlier order may have taken effect."""
+    """The order id belongs to an order with other arguments or of another user. It may have taken effect."""
 
 
 class LockLost(Error):

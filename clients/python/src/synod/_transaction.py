@@ -5,8 +5,10 @@ condition `unchanged` for every key and range that was read, so the transaction 
 One that only reads is serialized at its snapshot.
 """
 
+import contextlib
 import inspect
 import json
+import logging
 import uuid
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
@@ -22,6 +24,8 @@ from ._text import Value, checked_limit, checked_name, decode, encode, milliseco
 from ._transport import Effect, Request, Transport, margin, transactions, unknown_outcome
 
 T = TypeVar("T")
+
+logger = logging.getLogger("synod")
 
 
 class AsyncTransaction:
@@ -270,21 +274,21 @@ class Call(Generic[T]):
         if self.order is None:
             return await self._retry_conflicts()
 
-        if stored := await self.order.find(self.transport, "transaction", self.deadline):
+        if stored := await self.order.find(self.transport, self.deadline):
             return cast(T, committed(stored).get("result"))
         try:
             return await self._retry_conflicts()
         except Exception as error:
             if isinstance(error, Error) and not isinstance(error, NotApplied):
                 raise
-            # The call may have failed only because a concurrent one has executed the order.
-            try:
-                if stored := await self.order.find(self.transport, "transaction", self.deadline):
-                    return cast(T, committed(stored).get("result"))
-            except OutcomeUnknown:
-                if isinstance(error, NotApplied):
-                    raise unknown_outcome(f"{error}; then the order could not be read again") from error
-            if self.doubt and not (isinstance(error, Refused) and error._is_conclusive):
+            # The failure may be the stored outcome, or a concurrent call may have executed the order.
+            with contextlib.suppress(OutcomeUnknown):
+                stored = await self.order.find(self.transport, self.deadline)
+            if stored:
+                return cast(T, committed(stored).get("result"))
+            if isinstance(error, NotApplied):
+                self.order.check_conclusive(error)
+            elif self.doubt:
                 raise unknown_outcome(f"{self.doubt}; then: {error!r}") from error
             raise
 
@@ -333,4 +337,10 @@ def committed(outcome: Any) -> Any:
     """Returns the outcome of a commit, and raises that of an abort."""
     if outcome["decision"] != "commit":
         raise (Conflict if outcome.get("retry") else Aborted)(outcome["code"], outcome["why"])
+    if slow := outcome.get("unacknowledged"):
+        logger.warning(
+            "The transaction %s has committed, but readers of %s may not see it yet.",
+            outcome["transaction"],
+            ", ".join(slow),
+        )
     return outcome

@@ -235,7 +235,10 @@ def margin(seconds: float) -> float:
 
 
 def unknown_outcome(why: str) -> OutcomeUnknown:
-    return OutcomeUnknown(f"The outcome is unknown ({why}). Retry with the same order id, or read first.")
+    return OutcomeUnknown(
+        f"The outcome is unknown ({why}). It may still take effect, so retry only with the same order id, "
+        "or if running twice does no harm."
+    )
 
 
 def decode_response(status: int, content: bytes) -> Any:

@@ -44,7 +44,9 @@ impl Client {
     /// JSON, or its [`Error::Aborted`].
     ///
     /// # Errors
-    /// As [`Client::transact`], and [`Error::OrderReused`]. After any of them, it is safe to call again.
+    /// The function's own error, a participant's stored refusal, a stale sequencer, or
+    /// [`Error::OrderReused`]. Any other failure is [`Error::OutcomeUnknown`], because an earlier call may
+    /// still commit. It is safe to call again.
     pub async fn transact_once<T, E, F>(
         &self,
         order: impl Into<Order>,
@@ -73,19 +75,17 @@ impl Client {
                             return Ok(stored_result(outcome)?);
                         }
                         Ok(outcome) => Failure::Client(aborted(outcome)),
-                        Err(error) => match conflict_if_too_old(error) {
-                            conflict @ Error::Conflict(_) => Failure::Client(conflict),
-                            error => return Err(error.into()),
-                        },
+                        Err(error) => Failure::Client(conflict_if_too_old(error)),
                     }
                 }
                 Err(failure) => failure,
             };
             if !(failure.is_conflict() && retries.pause().await) {
-                return match call.find_after_failure().await? {
-                    Some(outcome) => Ok(stored_result(outcome)?),
-                    None => Err(failure.into_error()),
+                let outcome = match failure {
+                    Failure::Function(own, None) => call.find_after_failure().await?.ok_or(own)?,
+                    Failure::Function(_, Some(error)) | Failure::Client(error) => call.recover(error).await?,
                 };
+                return Ok(stored_result(outcome)?);
             }
         }
     }
@@ -94,7 +94,8 @@ impl Client {
     /// not retried. The order's fingerprint defaults to a digest of the branches.
     ///
     /// # Errors
-    /// As [`Client::call`], and [`Error::OrderReused`].
+    /// As [`Client::call`], and [`Error::OrderReused`]. With an order, a failure or an abort is
+    /// [`Error::OutcomeUnknown`] unless it also holds for earlier calls.
     pub async fn execute(
         &self,
         mut plan: TransactionRequest,
@@ -106,16 +107,19 @@ impl Client {
         let Some(order) = order else {
             return self.call(&commit_request(&plan).idempotency_key(&new_key())).await;
         };
+        let has_fixed_work = order.lacks_fingerprint();
         let mut call = OrderCall::new(self, order.of_plan(&plan.branches), after(self.timeout))?;
+        call.has_fixed_work = has_fixed_work;
         if let Some(outcome) = call.find_transaction().await? {
             return Ok(outcome);
         }
 
         plan.order = Some(call.request.clone());
-        let outcome: TransactionOutcome = call.send(commit_request(&plan)).await?;
-        match outcome.decision {
-            Decision::Abort if call.is_in_doubt() => Ok(call.find_after_failure().await?.unwrap_or(outcome)),
-            _ => Ok(outcome),
+        match call.send::<TransactionOutcome>(commit_request(&plan)).await {
+            Ok(outcome) if outcome.code.is_some_and(|code| call.stops_all(code)) => Ok(outcome),
+            Ok(outcome) if outcome.decision == Decision::Commit => Ok(outcome),
+            Ok(outcome) => call.recover(aborted(outcome)).await,
+            Err(error) => Err(call.conclude(error)),
         }
     }
 
@@ -134,7 +138,7 @@ impl Client {
         match (result, transaction.finish()) {
             (Ok(result), Ok(branches)) => Ok((result, branches)),
             (Ok(_), Err(error)) | (Err(_), Err(error @ Error::Conflict(_))) => Err(Failure::Client(error)),
-            (Err(own), _) => Err(Failure::Function(own)),
+            (Err(own), branches) => Err(Failure::Function(own, branches.err())),
         }
     }
 
@@ -163,7 +167,8 @@ impl Client {
 
 /// Failure of one run.
 enum Failure<E> {
-    Function(E),
+    /// The function's error, and that of a read which may have caused it.
+    Function(E, Option<Error>),
     Client(Error),
 }
 
@@ -180,7 +185,7 @@ impl<E: From<Error>> Failure<E> {
 
     fn into_error(self) -> E {
         match self {
-            Failure::Function(own) => own,
+            Failure::Function(own, _) => own,
             Failure::Client(error) => error.into(),
         }
     }
@@ -222,7 +227,7 @@ fn stored_result<T: DeserializeOwned>(outcome: TransactionOutcome) -> Result<T> 
     }
     serde_json::from_value(outcome.result.unwrap_or_default()).map_err(|why| {
         Error::OrderReused(format!(
-            "the order has committed with a result of another type ({why}): use a new id"
+            "the order has committed with a result of another type ({why}): read it as the first call did"
         ))
     })
 }

@@ -41,7 +41,10 @@ pub enum Error {
     #[error("{0}")]
     OrderReused(String),
     /// The call **may have taken effect**, or may still do so.
-    #[error("the outcome is unknown ({0}). Retry with the same order id, or read first")]
+    #[error(
+        "the outcome is unknown ({0}). It may still take effect, so retry only with the same order id, \
+         or if running twice does no harm"
+    )]
     OutcomeUnknown(String),
     /// The lock may have passed to another client before its release.
     #[error("the lock was lost. Check the work that did not use its sequencer")]
@@ -58,8 +61,8 @@ pub struct EndpointFailure {
 }
 
 impl Error {
-    /// True if this call has had no effect, and never will. With an order id, the same holds for the calls
-    /// with that id that had completed before.
+    /// True if this call has had no effect, and never will. With an order id, the same holds for all earlier
+    /// calls with that id, apart from those of a newer lock holder.
     pub fn is_not_applied(&self) -> bool {
         !matches!(self, Error::OutcomeUnknown(_) | Error::OrderReused(_) | Error::LockLost)
     }

@@ -1,7 +1,7 @@
 //! Orders: transactions and sagas that take effect at most once, however often they are requested.
 //!
-//! A call first reads its order. Until the cluster has said that it does not exist, an earlier call may have
-//! executed it, so no failure counts as not applied.
+//! A request of an earlier call, perhaps by another process, may still be on its way and execute the order.
+//! So a failure counts as not applied only if it holds for all such requests: see [`OrderCall::conclude`].
 
 use crate::request::{Effect, millis};
 use crate::{Client, Error, ErrorCode, Request, Result, segment};
@@ -45,7 +45,12 @@ impl Order {
         Order { retention: Some(retention), ..self }
     }
 
-    /// Uses the digest of a plan as the fingerprint, unless there is one.
+    /// True if the order is identified by its plan.
+    pub(crate) fn lacks_fingerprint(&self) -> bool {
+        self.fingerprint.is_none()
+    }
+
+    /// Uses the digest of a transaction's branches as the fingerprint, unless there is one.
     pub(crate) fn of_plan(self, plan: &impl Serialize) -> Order {
         let mut plan = to_json(plan);
         plan.sort_all_objects();
@@ -72,6 +77,8 @@ pub(crate) struct OrderCall<'a> {
     deadline: Instant,
     /// The latest attempt whose response was lost. It may take effect at any later time.
     lost: Option<String>,
+    /// True if all requests for the order have the same work.
+    pub(crate) has_fixed_work: bool,
 }
 
 impl<'a> OrderCall<'a> {
@@ -85,7 +92,7 @@ impl<'a> OrderCall<'a> {
             result: None,
             retention_ms: order.retention.map(millis),
         };
-        Ok(OrderCall { client, request, deadline, lost: None })
+        Ok(OrderCall { client, request, deadline, lost: None, has_fixed_work: false })
     }
 
     /// Returns the outcome of the order, if it has one.
@@ -93,28 +100,48 @@ impl<'a> OrderCall<'a> {
         self.find().await?.map(|order| order.transaction.ok_or_else(|| self.reused())).transpose()
     }
 
-    /// Returns the id of the order's saga, if it has started.
-    pub(crate) async fn find_saga(&self) -> Result<Option<String>> {
-        self.find().await?.map(|order| order.saga.ok_or_else(|| self.reused())).transpose()
-    }
-
     /// Sends a request that contains the order, which makes it safe to retry.
     pub(crate) async fn send<T: DeserializeOwned>(&mut self, request: Request) -> Result<T> {
         self.client.call_again(&request.effect(Effect::Idempotent), self.deadline, &mut self.lost).await
     }
 
-    /// True if an attempt of this call may still take effect.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.lost.is_some()
-    }
-
     /// Reads the order again after a failure, which a commit of this call or of another one may have caused.
-    /// Returns `None` if the failure stands.
+    /// Returns `None` if there is none, and no attempt of this call can still execute it.
     pub(crate) async fn find_after_failure(&self) -> Result<Option<TransactionOutcome>> {
         match (self.find_transaction().await, &self.lost) {
             (Ok(None), Some(why)) => Err(Error::OutcomeUnknown(why.clone())),
             (found, _) => found,
         }
+    }
+
+    /// Returns the outcome that the order has in spite of a failure, or else the error for the whole order.
+    pub(crate) async fn recover(&self, error: Error) -> Result<TransactionOutcome> {
+        if !error.is_not_applied() {
+            return Err(error);
+        }
+        match self.find_transaction().await {
+            Ok(Some(outcome)) => Ok(outcome),
+            Ok(None) => Err(self.conclude(error)),
+            Err(Error::OutcomeUnknown(why)) => Err(Error::OutcomeUnknown(format!("{error}; then {why}"))),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// Converts a failure that the cluster has not stored. It stands only if its cause stops all other
+    /// requests too: the loss of the caller's lock, or work that can never run.
+    pub(crate) fn conclude(&self, error: Error) -> Error {
+        if !error.is_not_applied() || error.code().is_some_and(|code| self.stops_all(code)) {
+            return error;
+        }
+        let id = &self.request.id;
+        Error::OutcomeUnknown(format!("{error}; but another request may still execute the order `{id}`"))
+    }
+
+    /// True if the cause of a failure also stops the other requests for the order.
+    pub(crate) fn stops_all(&self, code: ErrorCode) -> bool {
+        use ErrorCode::{Changed, Malformed, Operation, Plan, SequencerStale, Ttl};
+        code == SequencerStale
+            || self.has_fixed_work && matches!(code, Changed | Malformed | Operation | Plan | Ttl)
     }
 
     async fn find(&self) -> Result<Option<orders::Order>> {
@@ -124,13 +151,17 @@ impl<'a> OrderCall<'a> {
             Ok(order) if order.fingerprint == self.request.fingerprint => Ok(Some(order)),
             Ok(_) => Err(self.reused()),
             Err(error) if error.code() == Some(ErrorCode::OrderUnknown) => Ok(None),
+            Err(error @ Error::OrderReused(_)) => Err(error),
             Err(error) => Err(Error::OutcomeUnknown(format!("the order `{id}` cannot be read: {error}"))),
         }
     }
 
     fn reused(&self) -> Error {
         let id = &self.request.id;
-        Error::OrderReused(format!("the order `{id}` already exists with other arguments: use a new id"))
+        Error::OrderReused(format!(
+            "the order `{id}` exists with other arguments, and may have taken effect: find out what it has \
+             done, because another id would run the work in addition"
+        ))
     }
 }
 

@@ -37,17 +37,17 @@ impl Client {
     }
 
     /// Like [`Client::start_saga`], but later calls with this order id return the same saga. The order's
-    /// fingerprint defaults to a digest of the plan.
+    /// fingerprint defaults to what the steps do.
     ///
     /// # Errors
-    /// As [`Client::call`], and [`Error::OrderReused`]. After any of them, it is safe to call again.
+    /// [`Error::Refused`] for an invalid plan or a stale sequencer, [`Error::OrderReused`], and otherwise
+    /// [`Error::OutcomeUnknown`], because an earlier call may still start it. It is safe to call again.
     pub async fn start_saga_once(&self, order: impl Into<Order>, saga: &Saga) -> Result<String> {
-        let mut call = OrderCall::new(self, order.into().of_plan(&saga.0), after(self.timeout))?;
-        if let Some(id) = call.find_saga().await? {
-            return Ok(id);
-        }
+        let mut call = OrderCall::new(self, order.into(), after(self.timeout))?;
+        call.has_fixed_work = call.request.fingerprint.is_empty();
         let plan = SagaRequest { order: Some(call.request.clone()), ..saga.0.clone() };
-        Ok(call.send::<SagaAccepted>(Request::new(Method::POST, "/v1/sagas").json(&plan)).await?.saga)
+        let accepted = call.send::<SagaAccepted>(Request::new(Method::POST, "/v1/sagas").json(&plan)).await;
+        accepted.map(|accepted| accepted.saga).map_err(|error| call.conclude(error))
     }
 
     /// Returns the state of a saga, with its steps and its history.

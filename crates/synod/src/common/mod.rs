@@ -20,7 +20,10 @@ pub mod zookeeper;
 
 /// Returns the error message of a request that may or may not have been carried out.
 fn unknown_message(why: &str) -> String {
-    format!("The outcome is unknown ({why}). Check whether the request was carried out before you retry it.")
+    format!(
+        "The outcome is unknown ({why}). The request may still take effect, so repeat it only with the same \
+         --order-id, or if running it twice does no harm."
+    )
 }
 
 /// Returns the error message of a request that no member has carried out, from each endpoint and its error.

@@ -2,7 +2,7 @@
 //! `crates/synod/tests/e2e/clients`.
 
 use super::*;
-use crate::{Saga, Transaction};
+use crate::{Order, Saga, Transaction};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -184,6 +184,45 @@ async fn an_order_that_cannot_be_read_may_have_been_applied() {
         let client = client(&[&endpoint]).with_timeout(Duration::from_millis(200));
         assert!(matches!(client.transact_once("17", write).await, Err(Error::OutcomeUnknown(_))));
         assert!(matches!(client.start_saga_once("17", &Saga::new("")).await, Err(Error::OutcomeUnknown(_))));
+    }
+}
+
+#[tokio::test]
+async fn a_failure_that_is_not_stored_says_nothing_about_an_earlier_call_of_the_order() {
+    let aborted =
+        |code: &str, retry: bool| outcome(json!({"decision": "abort", "code": code, "retry": retry}));
+    let read = async |tx: Transaction| tx.get("a").await.map(drop);
+    for failure in [
+        aborted("unavailable", true),
+        aborted("failed", false),
+        refusal(403, ErrorCode::PermissionDenied),
+        refusal(507, ErrorCode::KeyspaceFull),
+        refusal(429, ErrorCode::Busy),
+    ] {
+        let is_abort = failure.starts_with("HTTP/1.1 200");
+        let member = scripted(move |request| match request.starts_with("GET") {
+            true => Some(refusal(404, ErrorCode::OrderUnknown)),
+            false => Some(failure.clone()),
+        });
+        let client = client(&[&member.address]).with_timeout(Duration::from_millis(300));
+        let mut results = vec![
+            client.transact_once("17", write).await,
+            client.transact_once("17", read).await,
+            client.execute(Default::default(), Some("17".into())).await.map(drop),
+        ];
+        if !is_abort {
+            results.push(client.start_saga_once("17", &Saga::new("")).await.map(drop));
+        }
+        assert!(results.iter().all(|it| matches!(it, Err(Error::OutcomeUnknown(_)))), "{results:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_plan_is_refused_only_if_it_identifies_its_order() {
+    let client = client(&[&refuses(400, ErrorCode::Plan).address]);
+    for (order, is_refused) in [(Order::new("17"), true), (Order::new("17").fingerprint("ann"), false)] {
+        let error = client.start_saga_once(order, &Saga::new("")).await.expect_err("refused");
+        assert_eq!(error.is_not_applied(), is_refused);
     }
 }
 
