@@ -280,6 +280,9 @@ fn ended(request: &TransactionRequest, outcome: &TransactionOutcome) -> String {
     if let (Some(true), Some(code)) = (outcome.retry, &outcome.code) {
         let _ = writeln!(out, "  A new attempt may succeed ({code}).");
     }
+    for participant in &outcome.unacknowledged {
+        let _ = writeln!(out, "  {participant} has not acknowledged it yet, so its readers may not see it.");
+    }
 
     for Branch { participant, work } in &request.branches {
         let operations = work.iter().filter_map(|op| Operation::deserialize(op).ok());

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct Order {
     /// Id of the order.
     pub id: String,
-    /// Fingerprint of its first request. Empty if that had none.
+    /// Fingerprint of its first request. Empty for a transaction without one.
     pub fingerprint: String,
     /// Outcome and result, if it is a transaction.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -35,6 +35,7 @@ pub struct OrderRequest {
     /// Id of the order, 1 to 255 bytes long. Each user has their own ids.
     pub id: String,
     /// The order's arguments or their digest, at most 255 bytes. An existing order must have the same ones.
+    /// For a saga, the default is a digest of what its steps do.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub fingerprint: String,
     /// Result to store if the transaction commits, at most 64 KiB. Not for sagas.
@@ -226,6 +227,10 @@ pub struct TransactionOutcome {
     /// and use a new Idempotency-Key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,
+    /// Participants that had not acknowledged the commit after a short wait. They will apply it, but their
+    /// readers may not see it yet.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unacknowledged: Vec<String>,
     /// After the commit of an order: the stored result, which may be that of an earlier request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<Value>,

@@ -6,6 +6,7 @@ use crate::proto::{Permission, Role, Settings, User, UserAddOptions};
 use crate::{AUTH, AuthError, AuthLimit};
 use bytes::Bytes;
 use prost::Message;
+use synod_replica::Versions;
 
 /// Highest value of [`AuthLimits::name_bytes_max`](crate::AuthLimits). A name must fit into a token, and
 /// that into a header.
@@ -32,11 +33,11 @@ pub enum Change {
 }
 
 impl Auth {
-    /// Applies a change, and returns what to store.
+    /// Applies a change at a [cluster version](Versions), and returns what to store.
     ///
     /// # Errors
     /// The reason why nothing was changed.
-    pub fn change(&mut self, change: Change) -> Result<Writes, AuthError> {
+    pub fn change(&mut self, change: Change, version: u8) -> Result<Writes, AuthError> {
         let mut writes = match change {
             // As in etcd, this is not a new revision.
             Change::Enable => return self.enable(),
@@ -46,7 +47,7 @@ impl Auth {
                 Writes::new()
             }
             Change::AddUser { user, hash, sasl_secret, options } => {
-                self.add_user(user, hash, &sasl_secret, options)?
+                self.add_user(user, hash, &sasl_secret, options, version)?
             }
             Change::DeleteUser { user } => {
                 self.protect_root(user == ROOT)?;
@@ -117,6 +118,8 @@ impl Auth {
         if new.version() <= self.version() {
             return Ok(Writes::new());
         }
+        // Only the first group needs this field, and members of the first release would drop it.
+        new.users.values_mut().for_each(|user| user.created = 0);
         let removals = std::mem::replace(self, new).pairs().into_iter().map(|(key, _)| (key, None));
         Ok(removals.chain(self.pairs()).collect())
     }
@@ -160,6 +163,7 @@ impl Auth {
             user.roles.sort();
             user.roles.dedup();
             user.since = 0;
+            user.created = 0;
             // etcd does not update it with the password.
             user.sasl_secret.clear();
             writes.push(stored(USERS, &name, &user));
@@ -187,6 +191,7 @@ impl Auth {
         hash: String,
         sasl_secret: &[u8],
         options: UserAddOptions,
+        version: u8,
     ) -> Result<Writes, AuthError> {
         check_name(&name, AuthError::UserEmpty)?;
         if self.users.contains_key(&name) {
@@ -199,6 +204,7 @@ impl Auth {
             roles: Vec::new(),
             options: Some(options),
             since: self.revision() + 1,
+            created: if version < Versions::SECOND { 0 } else { self.revision() + 1 },
         };
         let writes = vec![stored(USERS, &name, &user)];
         self.users.insert(name, user);

@@ -219,7 +219,7 @@ impl<M: OrderedMap> Store<M> {
         // Decoding a slice copies the fields. Otherwise a permission would keep the entry's buffer in memory.
         let change = AuthChange::decode(&entry[1..]).ok().and_then(|change| change.change);
         admit(&self.auth, checked, true)?;
-        for (key, value) in self.auth.change(change.ok_or_else(malformed)?.into())? {
+        for (key, value) in self.auth.change(change.ok_or_else(malformed)?.into(), self.cluster_version)? {
             match value {
                 Some(value) => self.map.put(key, value),
                 None => self.map.remove(key),

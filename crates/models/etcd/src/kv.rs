@@ -111,6 +111,7 @@ impl DataModel for Store<SharedMap> {
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Outcome, ModelError> {
         self.omits_results = !context.is_answered;
+        self.cluster_version = context.version;
         let result = self.apply_entry(command);
         self.omits_results = false;
         settle(result)

@@ -62,6 +62,8 @@ pub struct Store<M> {
     pub(crate) omits_previous: bool,
     /// True while a command is applied whose response this member drops.
     pub(crate) omits_results: bool,
+    /// [Version](synod_replica::versions) of the cluster at the entry that is being applied.
+    pub(crate) cluster_version: u8,
     pub(crate) auth: Auth,
     /// Number of keys that were put and deleted since the store was opened.
     written: (u64, u64),
@@ -178,6 +180,7 @@ impl<M: OrderedMap> Store<M> {
             recorded_bytes: 0,
             omits_previous: false,
             omits_results: false,
+            cluster_version: synod_replica::Versions::FIRST,
             auth,
             written: (0, 0),
         }

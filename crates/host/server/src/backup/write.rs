@@ -205,9 +205,9 @@ fn write_auth<F: Write + Seek>(writer: &mut Writer<F>, auth: &Auth) -> io::Resul
     let mut users = writer.bucket("authUsers");
     for name in auth.users() {
         // etcd does not have these fields.
-        let user = auth
-            .user(&name)
-            .map(|user| User { since: 0, sasl_secret: Bytes::new(), ..user.clone() }.encode_to_vec());
+        let user = auth.user(&name).map(|user| {
+            User { since: 0, created: 0, sasl_secret: Bytes::new(), ..user.clone() }.encode_to_vec()
+        });
         users.put(name.into_bytes(), user.unwrap_or_default())?;
     }
     users.end()

@@ -17,6 +17,7 @@ mod leases;
 mod limits;
 mod locks;
 mod member;
+mod orders;
 mod permissions;
 mod prepared;
 mod quotas;

@@ -27,6 +27,10 @@ pub struct User {
     /// Synod only: secret for ZooKeeper's SASL. Empty if the user cannot log in that way.
     #[prost(bytes = "bytes", tag = "1002")]
     pub sasl_secret: ::prost::bytes::Bytes,
+    /// Synod only: revision at which the user was added, unlike earlier users with the same name. It
+    /// is 0 before cluster version 4.
+    #[prost(uint64, tag = "1003")]
+    pub created: u64,
 }
 /// Synod only: settings as stored in the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -41,7 +41,20 @@ wire_format!(struct Label { name, user, traceparent, key, guard });
 impl Label {
     /// Returns the label of a plan, or an empty one.
     pub fn of(plan: &Plan) -> Label {
-        Label::from_bytes(plan.label.clone()).unwrap_or_default()
+        Label::with_owner(plan).0
+    }
+
+    /// Returns the label of a plan, and the revision at which its user was created. That is 0 if it is
+    /// unknown.
+    pub fn with_owner(plan: &Plan) -> (Label, u64) {
+        let alone = Label::from_bytes(plan.label.clone()).map(|label| (label, 0));
+        alone.or_else(|_| Wire::from_bytes(plan.label.clone())).unwrap_or_default()
+    }
+
+    /// Encodes the label with the revision at which its user was created. No user has one before cluster
+    /// version 4, whose members can read it.
+    pub fn encode(self, user_created: u64) -> Bytes {
+        if user_created == 0 { self.to_bytes() } else { (self, user_created).to_bytes() }
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
 //! sagas at keyspaces. `groups::leader` connects them to the other groups of the cluster. `fencing` checks
-//! sequencers.
+//! sequencers, and `acknowledgements` holds the response to a commit back.
 
+mod acknowledgements;
 mod expiry;
 pub(super) mod fencing;
 mod jobs;
@@ -25,6 +26,7 @@ use crate::{
     Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, Orphan, ProcessId, Receipt,
     RecoveryCommand, Registry, Retention,
 };
+use acknowledgements::Unacknowledged;
 use bytes::Bytes;
 use expiry::Expiry;
 use fencing::{Check, Fencing};
@@ -77,6 +79,9 @@ pub struct TransactionHost {
     last_ticket: Ticket,
     /// Requests that wait for the start of processes, or for an earlier request with their key.
     deferred: Vec<(Ticket, Request)>,
+    /// Responses to commits that wait for external participants. Above the limit of waiting requests, they
+    /// are sent at once.
+    unacknowledged: Vec<Unacknowledged>,
     /// Ids of the idempotency keys of the requests in progress.
     pub(super) keys: BTreeSet<Bytes>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
@@ -153,6 +158,7 @@ impl TransactionHost {
             waiters: BTreeMap::new(),
             last_ticket: Ticket(0),
             deferred: Vec::new(),
+            unacknowledged: Vec::new(),
             keys: BTreeSet::new(),
             steps: BTreeSet::new(),
             orphans: Vec::new(),
@@ -190,6 +196,7 @@ impl TransactionHost {
             Input::Timeout => self.on_timeout(context),
         }
         self.run_processes(context);
+        self.poll_acknowledgements(context);
         self.sample_log(context);
     }
 
@@ -201,7 +208,14 @@ impl TransactionHost {
     /// Time at which the host needs [`Input::Timeout`], if any.
     pub fn deadline(&self) -> Option<Time> {
         let deadlines = [self.processes.deadline(), self.queue.deadline(self.now), self.expiry.deadline()];
-        deadlines.into_iter().flatten().chain(self.groups.leading.wake).min().filter(|_| self.leads())
+        let responses = self.unacknowledged.iter().map(|it| it.until);
+        deadlines
+            .into_iter()
+            .flatten()
+            .chain(responses)
+            .chain(self.groups.leading.wake)
+            .min()
+            .filter(|_| self.leads())
     }
 
     /// True if this member is the leader.
@@ -397,7 +411,7 @@ impl TransactionHost {
         let is_duplicate = key.as_ref().is_some_and(|key| self.keys.contains(&key.id));
         match (request, receipt) {
             (Request::Run(asked), Some(Receipt::Transaction { outcome })) => {
-                self.reply(client, outcome, asked.timeout, context);
+                self.replay(client, outcome, asked.timeout, context)?;
             }
             (Request::Saga(_), Some(Receipt::Saga { saga })) => return Ok(Some(Response::Saga(Ok(saga)))),
             (_, Some(_)) => return Err(HostError::KeyReused),
@@ -410,7 +424,7 @@ impl TransactionHost {
             }
             (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
             (Request::Page(transaction), _) => self.begin_transaction(client, transaction, true, context)?,
-            (Request::Replay(outcome), _) => self.reply(client, outcome, Duration::ZERO, context),
+            (Request::Replay(outcome), _) => self.replay(client, outcome, Duration::ZERO, context)?,
             (Request::Settle(_), _) => return Ok(Some(Response::Settled)),
             (Request::Reports, _) => return Ok(Some(Response::Reports(self.groups.reports(context.now)))),
             (Request::Resolve { txn, participant, decision }, _) => {
@@ -612,9 +626,13 @@ impl TransactionHost {
         let external = registry.external_participants().find(|external| external.id.0 == service.0);
         if registry.keyspace_on_log(KeyspaceId(service.0)).is_some() {
             if self.steps.insert(call.clone()) {
+                // Only the work of a keyspace is a list.
+                let is_at_keyspace = |step: &&saga::Step| step.action.starts_with(b"[");
+                let at_keyspaces =
+                    saga.plan.steps.iter().filter(is_at_keyspace).map(|step| step.name.clone());
                 // A wait for locks ends first, so that the attempt shows its reason.
                 self.continue_step(
-                    Box::new(KeyspaceStep::new(call, message, guard, user)),
+                    Box::new(KeyspaceStep::new(call, message, at_keyspaces.collect(), guard, user)),
                     timeout / 2,
                     context,
                 );

@@ -15,7 +15,8 @@
 //! | a keyspace | values that its `get`s read, in order: a string, `null` for a missing key, or `{"base64": …}` |
 //! | an HTTP service | body of its response: as JSON if possible, else as a string or as `{"base64": …}` |
 //!
-//! Strings and bytes are inserted unchanged, and all other values as JSON.
+//! Strings and bytes are inserted unchanged, and all other values as JSON. In the JSON of a service,
+//! `{"base64": …}` is an ordinary object, because it may be a customer's data.
 //!
 //! # Available outputs
 //!
@@ -170,17 +171,25 @@ pub fn outline(ops: &[Value]) -> Result<Vec<Outline>, BadRequest> {
     ops.iter().map(outline).collect()
 }
 
-/// Inserts the referenced outputs into operations.
+/// Inserts the referenced outputs into operations. `at_keyspaces` names the steps that ran at keyspaces.
 ///
 /// # Errors
 /// The reason why this is permanently impossible.
-pub(super) fn fill(ops: &[Value], given: &[Given]) -> Result<Vec<Value>, BadRequest> {
-    let outputs: LiteMap<&str, Value> =
-        given.iter().map(|given| (given.step.as_str(), readable(&given.output))).collect();
+pub(super) fn fill(
+    ops: &[Value],
+    given: &[Given],
+    at_keyspaces: &[String],
+) -> Result<Vec<Value>, BadRequest> {
+    let parse = |Given { step, output }: &Given| {
+        (readable(output), at_keyspaces.contains(step) || str::from_utf8(output).is_err())
+    };
+    let outputs: LiteMap<&str, (Value, bool)> =
+        given.iter().map(|given| (given.step.as_str(), parse(given))).collect();
     let mut room = FILLED_BYTES_MAX;
     let mut look_up = |Reference { path, step, pointer }: &Reference<'_>| {
-        let output = outputs.get(step.as_str()).and_then(|output| output.pointer(pointer));
-        let bytes = plain(output.unwrap_or(&Value::Null)).map_err(|why| format!("`{path}`: {why}"))?;
+        let (output, has_bytes) = outputs.get(step.as_str()).unwrap_or(&(Value::Null, false));
+        let part = output.pointer(pointer).unwrap_or(&Value::Null);
+        let bytes = plain(part, *has_bytes).map_err(|why| format!("`{path}`: {why}"))?;
         room = room
             .checked_sub(bytes.len())
             .ok_or_else(|| format!("the inserted outputs are larger than {FILLED_BYTES_MAX} bytes"))?;
@@ -234,13 +243,14 @@ fn amount(output: &[u8], is_negated: bool) -> Result<i64, String> {
 /// Maximum number of an output's characters in an error message.
 const SHOWN_MAX: usize = 40;
 
-/// Converts a part of an output to bytes.
-fn plain(output: &Value) -> Result<Bytes, String> {
+/// Converts a part of an output to bytes. `has_bytes` is true if Synod has encoded that output.
+fn plain(output: &Value, has_bytes: bool) -> Result<Bytes, String> {
     match output {
         Value::Null => Err("the output of that step does not have this part".into()),
         Value::Number(number) if number.is_f64() && number.as_f64().is_none_or(|it| it.abs() > EXACT_MAX) => {
             Err(format!("{number} may have lost digits: let the service return such numbers as strings"))
         }
+        Value::Object(_) if !has_bytes => Ok(Bytes::from(output.to_string())),
         other => Ok(text::bytes(other, "the output").unwrap_or_else(|_| Bytes::from(other.to_string()))),
     }
 }
@@ -350,7 +360,7 @@ mod tests {
     }
 
     fn filled(value: &Value, outputs: &[(&str, &str)]) -> Result<Value, String> {
-        let ops = fill(&[json!({"put": {"key": "k", "value": value}})], &given(outputs));
+        let ops = fill(&[json!({"put": {"key": "k", "value": value}})], &given(outputs), &["read".into()]);
         Ok(ops.map_err(|error| error.why)?[0]["put"]["value"].clone())
     }
 
@@ -393,6 +403,17 @@ mod tests {
     }
 
     #[test]
+    fn an_object_of_a_service_is_never_taken_for_bytes() {
+        for object in [r#"{"base64":"aGk="}"#, r#"{"base64":"/wA="}"#] {
+            assert_eq!(filled(&output("pay"), &[("pay", object)]), Ok(json!(object)));
+            assert_eq!(filled(&output("pay/0"), &[("pay", &format!("[{object}]"))]), Ok(json!(object)));
+        }
+        let binary = [Given { step: "pay".into(), output: Bytes::from_static(b"\xff\0") }];
+        let ops = fill(&[json!({"put": {"key": "k", "value": output("pay")}})], &binary, &[]);
+        assert_eq!(ops.expect("filled")[0]["put"]["value"], json!({"base64": "/wA="}));
+    }
+
+    #[test]
     fn malformed_references_are_refused() {
         for (field, value) in [
             ("key", output("/x")),
@@ -430,11 +451,11 @@ mod tests {
         let outputs = given(&[("read", r#"["70", "many", {"base64": "/w=="}, -5, -9223372036854775808]"#)]);
         let negated = |path: &str| json!({"add": {"key": "a", "by": {"output": path, "negated": true}}});
         let ops = [negated("read/0"), negated("read/3"), json!({"expect": {"key": "b", "value": null}})];
-        let filled = fill(&ops, &outputs).expect("filled");
+        let filled = fill(&ops, &outputs, &["read".into()]).expect("filled");
         assert_eq!([&filled[0]["add"]["by"], &filled[1]["add"]["by"]], [-70, 5]);
         assert_eq!(filled[2], ops[2]);
 
-        let refused = |op: Value| fill(&[op], &outputs).expect_err("it cannot be").why;
+        let refused = |op: Value| fill(&[op], &outputs, &["read".into()]).expect_err("it cannot be").why;
         assert!(refused(negated("read/1")).contains("`many`, which is not an integer"));
         assert!(refused(negated("read/4")).contains("not an integer"));
         assert!(refused(json!({"get": {"key": output("read/2")}})).contains("is not UTF-8"));

@@ -28,6 +28,8 @@ pub struct SagaStatus {
     pub saga: SagaId,
     /// Its name and its user.
     pub label: Label,
+    /// See [`Label::with_owner`].
+    pub user_created: u64,
     /// `running`, `compensating`, `paused`, `done` or `compensated`.
     pub state: &'static str,
     /// True if a step cannot be given up and is overdue, in doubt or refused, or if the saga is suspended.
@@ -184,6 +186,7 @@ impl SagaStatus {
         let saga = Saga::replay(history.iter().map(|(_, record)| record.clone()))?;
         let history: Vec<_> =
             history.into_iter().filter_map(|(time, record)| event(time, record, &saga)).collect();
+        let (label, user_created) = Label::with_owner(&saga.plan);
         let steps = || saga.plan.steps.iter().zip(&saga.steps);
         let pause = saga.steps.iter().find_map(|progress| progress.paused.as_ref().map(explain_pause));
         let overdue = steps().find(|(_, progress)| progress.is_overdue).map(explain_overdue);
@@ -213,7 +216,8 @@ impl SagaStatus {
         let is_stuck = saga.steps.iter().any(Progress::is_stuck);
         Some(SagaStatus {
             saga: id,
-            label: Label::of(&saga.plan),
+            label,
+            user_created,
             state: name,
             is_stuck: is_stuck || saga.is_suspended,
             is_suspended: saga.is_suspended,

@@ -29,6 +29,8 @@ pub(super) struct KeyspaceStep {
     pub(super) call: StepCall,
     work: Bytes,
     given: Vec<Given>,
+    /// Names of the saga's steps at keyspaces.
+    at_keyspaces: Vec<String>,
     /// The condition of the step's entry.
     pub(super) once: Once,
     /// See [`Transaction::guard`](super::Transaction::guard).
@@ -47,7 +49,13 @@ pub(super) enum Next {
 
 impl KeyspaceStep {
     /// Creates the step for the message that `call` identifies.
-    pub(super) fn new(call: StepCall, message: Message, guard: Bytes, user: String) -> KeyspaceStep {
+    pub(super) fn new(
+        call: StepCall,
+        message: Message,
+        at_keyspaces: Vec<String>,
+        guard: Bytes,
+        user: String,
+    ) -> KeyspaceStep {
         let (work, given, once) = match message {
             Message::Act { saga, step, work, given, is_final, .. } => {
                 (work, given, Once::Action { saga, step, is_final })
@@ -57,7 +65,7 @@ impl KeyspaceStep {
             }
             _ => unreachable!("a call is an action or a compensation"),
         };
-        KeyspaceStep { call, work, given, once, guard, user }
+        KeyspaceStep { call, work, given, at_keyspaces, once, guard, user }
     }
 
     /// Answers from the step's mark, or returns the work that sets it. Only marks of the applied state are
@@ -94,7 +102,8 @@ impl KeyspaceStep {
 
     /// Invalid work needs no mark: a repeated request has the same work and the same outputs.
     fn run(&self) -> Next {
-        operations(&self.work, &self.given).map_or_else(|error| self.refuse(error.why), Next::Run)
+        operations(&self.work, &self.given, &self.at_keyspaces)
+            .map_or_else(|error| self.refuse(error.why), Next::Run)
     }
 
     pub(super) fn refuse(&self, why: String) -> Next {
@@ -103,10 +112,10 @@ impl KeyspaceStep {
 }
 
 /// Parses the work and inserts the referenced outputs. An error is permanent.
-fn operations(work: &Bytes, given: &[Given]) -> Result<Vec<KeyOp>, BadRequest> {
+fn operations(work: &Bytes, given: &[Given], at_keyspaces: &[String]) -> Result<Vec<KeyOp>, BadRequest> {
     let invalid = |_| BadRequest { code: Problem::Operation, why: "the work is invalid".into() };
     let ops: Vec<Value> = serde_json::from_slice(work).map_err(invalid)?;
-    let ops = ops::read(&outputs::fill(&ops, given)?)?;
+    let ops = ops::read(&outputs::fill(&ops, given, at_keyspaces)?)?;
     // An inserted output may be an invalid key: empty, too long or reserved.
     ops.iter().try_for_each(check_op)?;
     Ok(ops)

@@ -183,9 +183,17 @@ fn stored_data_follows_its_quotas() {
     let mut read = transaction(&[json!({"get": {"key": "k"}})]);
     read["timeout-ms"] = 60_000.into();
     member.refuses("fixed", 200, RUN, &read);
+    let order = |id: &str| {
+        let step =
+            json!({"name": "a", "service": "default", "action": {"ops": [put("k", 1)]}, "pivot": true});
+        json!({"name": "order", "steps": [step], "order": {"id": id}})
+    };
+    member.accepts(BEGIN, &order("started"));
     let member = member.restart(|config| config.quota_backend_bytes = 200_000);
     until("an alarm", || (ask(&member.1, "POST", "/v1/sagas", &[], "").status == 507).then_some(()));
     member.refuses("quota-backend-bytes", 507, RUN, &transaction(&[put("k", 1)]));
+    member.refuses("quota-backend-bytes", 507, BEGIN, &order("new"));
+    member.accepts(BEGIN, &order("started"));
 
     let mut deletion = transaction(&[json!({"delete": {"key": "k"}})]);
     member.accepts(RUN, &deletion);

@@ -15,6 +15,7 @@ use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_api::error::ErrorCode;
+use synod_api::sagas::SagaRequest;
 use synod_auth::{Access, Login, Scope};
 use synod_protocols::{NodeId, Time};
 use synod_replica::ClientError;
@@ -344,7 +345,9 @@ fn run(cx: &mut Context<'_, '_>) -> Handled<Response> {
     }
 
     // Admission cannot check this, because only the user and a fresh state tell if the request is a retry.
-    if route.checks.needs_space {
+    // For an order, the handler finds that out.
+    let is_order = || cx.request.body::<SagaRequest>().is_ok_and(|saga| saga.order.is_some());
+    if route.checks.needs_space && !is_order() {
         cx.require_space(member::Growth::Data)?;
     }
     body.as_ref().map_err(ApiError::clone)?;

@@ -1,6 +1,6 @@
 //! The request and the member, as a handler sees them.
 
-use super::error::{bad_request, no_space};
+use super::error::{bad_request, no_space, unavailable};
 use super::route::{Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
 use super::wait::{Halt, Handled, Wait};
 use super::{ApiError, HostCall, HostRoute, Request, Response};
@@ -15,8 +15,8 @@ use std::ops::{Deref, DerefMut};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_api::error::ErrorCode;
-use synod_keyspaces::IdempotencyKey;
 use synod_keyspaces::transactions::{self, HostError, TrialError};
+use synod_keyspaces::{IdempotencyKey, Receipt};
 use synod_locks::Sequencer;
 use synod_protocols::Time;
 use synod_replica::ClientError;
@@ -95,9 +95,37 @@ impl<'a> Context<'a, '_> {
         self.login().name().unwrap_or_default()
     }
 
+    /// Returns the revision at which the user was created, or 0 if that is unknown.
+    pub(super) fn user_created(&self) -> u64 {
+        self.state().users().user(self.user()).map_or(0, |user| user.created)
+    }
+
+    /// Returns the other users as which this client may have sent an earlier attempt, because authentication
+    /// was enabled or disabled since.
+    pub(super) fn former_users(&self) -> Vec<String> {
+        if self.user().is_empty() { self.state().users().users() } else { vec![String::new()] }
+    }
+
+    /// Refuses a request for now if an attempt of a [former user](Self::former_users) is running under this
+    /// id. Its outcome will show if the request is a retry.
+    pub(super) fn require_settled(&self, id: &Bytes) -> Result<(), ApiError> {
+        let why = "an earlier request with this id or key is still running: try again later";
+        if self.services.transactions.runs(id) { Err(unavailable(ErrorCode::Busy, why)) } else { Ok(()) }
+    }
+
+    /// Returns the user's idempotency key, or the one under which a former user has sent the same request.
     pub(super) fn idempotency_key(&self) -> Result<Option<IdempotencyKey>, ApiError> {
         assert!(self.request.route.has(&IDEMPOTENCY_KEY), "the route declares the header");
-        self.request.idempotency_key(self.user())
+        let Some(own) = self.request.idempotency_key(self.user())? else { return Ok(None) };
+        for user in self.former_users() {
+            let Some(key) = self.request.idempotency_key(&user)? else { continue };
+            match self.state().keyspaces().receipt(&key)? {
+                Some(Receipt::OtherRequest) => {}
+                Some(_) => return Ok(Some(key)),
+                None => self.require_settled(&key.id)?,
+            }
+        }
+        Ok(Some(own))
     }
 
     /// Returns the [guard](Sequencer::guard) of the sequencer on which a change depends. Empty without one.
@@ -196,9 +224,14 @@ impl Context<'_, '_> {
         let mut transaction = Some(transaction);
         let mut clearance = Clearance::new(expires);
         let mut running = None;
+        let had_logins = self.state().users().is_enabled();
 
         Wait::new(move |cx| {
             if let Some(transaction) = &transaction {
+                // Its key belongs to a former user now, and a retry may have overtaken it.
+                if transaction.key.is_some() && cx.state().users().is_enabled() != had_logins {
+                    return Poll::Ready(Err(Halt::Stale));
+                }
                 if let Some(trial) = &trial {
                     let bytes = ready!(clearance.measure(cx, trial))?;
                     if cx.hold_response(bytes.min(RESPONSE_BYTES_MAX)).is_pending() {

@@ -26,14 +26,15 @@ pub use url::{BadUrl, Base};
 pub(super) use clearance::Clearance;
 
 use super::{Context, TaskId, Tasks};
+use bytes::Bytes;
 use driver::Driver;
 use exchanges::Exchanges;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Poll;
 use std::time::Duration;
 use synod_keyspaces::processes::ProcessMessage;
-use synod_keyspaces::transactions::{HostError, Input, Reply, Request, Response};
-use synod_keyspaces::{Limits, Retention};
+use synod_keyspaces::transactions::{HostError, Input, Reply, Request, Response, SagaRequest};
+use synod_keyspaces::{Label, Limits, Retention};
 use synod_protocols::commit::Message;
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
@@ -88,6 +89,9 @@ pub struct Transactions {
     clients: BTreeMap<TaskId, Client>,
     tickets: BTreeMap<Ticket, TaskId>,
     tickets_issued: u64,
+    /// Ids of the idempotency keys of the requests in progress, even if their calls have ended.
+    keys: BTreeMap<Ticket, Bytes>,
+    by_key: BTreeSet<(Bytes, Ticket)>,
     exchanges: Exchanges,
 }
 
@@ -112,6 +116,11 @@ impl Transactions {
         self.clients.contains_key(&call)
     }
 
+    /// True if a request is in progress whose idempotency key or order has this id.
+    pub(super) fn runs(&self, id: &Bytes) -> bool {
+        self.by_key.range((id.clone(), Ticket(0))..).next().is_some_and(|(other, _)| other == id)
+    }
+
     /// Passes an input to the protocols.
     pub(super) fn tell(&mut self, tasks: &mut Tasks, input: Input) {
         self.inputs.push_back(input);
@@ -132,6 +141,9 @@ impl Transactions {
     }
 
     fn on_reply(&mut self, tasks: &mut Tasks, Reply { ticket, result }: Reply) {
+        if let Some(id) = self.keys.remove(&ticket) {
+            self.by_key.remove(&(id, ticket));
+        }
         if let Some(call) = self.tickets.remove(&ticket) {
             self.clients.get_mut(&call).expect("a ticket has a client").result = Some(result);
             tasks.wake(call);
@@ -149,6 +161,15 @@ pub(super) fn submit(cx: &mut Context<'_>, request: Request) {
     let is_change = matches!(request, Request::Run(_) | Request::Saga(_) | Request::Forget { .. });
     shared.clients.insert(call, Client { ticket, is_change, result: None });
     shared.tickets.insert(ticket, call);
+    let key = match &request {
+        Request::Run(transaction) => transaction.key.as_ref().map(|key| key.id.clone()),
+        Request::Saga(SagaRequest::Begin(plan)) => Label::of(plan).key.map(|key| key.id),
+        _ => None,
+    };
+    if let Some(id) = key {
+        shared.keys.insert(ticket, id.clone());
+        shared.by_key.insert((id, ticket));
+    }
 
     if is_change && cx.conditions.is_draining {
         shared.on_reply(cx.tasks, Reply { ticket, result: Err(HostError::NotLeader) });

@@ -47,7 +47,7 @@ impl GroupId {
     }
 
     /// Reverses [`GroupId::participant`]. Returns `None` for all other ids.
-    pub(crate) fn of_participant(id: NodeId) -> Option<(GroupId, KeyspaceId)> {
+    pub fn of_participant(id: NodeId) -> Option<(GroupId, KeyspaceId)> {
         let rest = id.0.checked_sub(REMOTE)?;
         Some((GroupId(rest >> KEYSPACE_BITS), KeyspaceId(rest % (1 << KEYSPACE_BITS))))
     }

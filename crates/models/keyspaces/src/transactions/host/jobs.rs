@@ -406,6 +406,7 @@ impl TransactionHost {
     }
 
     fn deliver(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
+        let limits = (job.timeout, job.deadline());
         match (job.owner, &outcome.result) {
             (Owner::Step(step), Err(AbortReason::No { why, .. })) => {
                 self.end_step(&step, step.refuse(why.detail()), context)
@@ -414,7 +415,9 @@ impl TransactionHost {
             (Owner::Client { recipient, key }, _) => {
                 key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
                 match recipient {
-                    Recipient::Client(ticket) => self.reply(ticket, outcome, job.timeout, context),
+                    Recipient::Client(ticket) => {
+                        self.reply_when_acknowledged(ticket, outcome, limits, context)
+                    }
                     Recipient::Group(group, id) => self.answer((group, id), Ok(outcome), context),
                 }
             }
@@ -454,12 +457,13 @@ impl TransactionHost {
         }
     }
 
-    /// Gives a client its outcome.
-    pub(in crate::transactions) fn reply(
+    /// Gives a client its outcome. See [`Ended::unacknowledged`].
+    pub(super) fn reply(
         &mut self,
         ticket: Ticket,
         outcome: Outcome,
         timeout: Duration,
+        unacknowledged: Vec<String>,
         context: &mut Context<'_>,
     ) {
         if matches!(outcome.result, Err(AbortReason::No { participant: LOCKS, .. })) {
@@ -468,7 +472,7 @@ impl TransactionHost {
         let error =
             if outcome.route == Route::Snapshot { HostError::NotLeader } else { HostError::UnknownOutcome };
         let version = outcome.version;
-        let response = Response::Ended(self.ended(outcome, timeout, context));
+        let response = Response::Ended(Ended { unacknowledged, ..self.ended(outcome, timeout, context) });
         self.after_commit_wait(version, Held::Reply(ticket, response, error), context);
     }
 
@@ -499,6 +503,7 @@ impl TransactionHost {
             version: (route != Route::TwoPhase || context.state.membership().is_some() && version.0 > 0)
                 .then_some(version),
             answers: answers.collect(),
+            unacknowledged: Vec::new(),
             index: context.applied,
         }
     }

@@ -83,7 +83,7 @@ routes!(
             delay_ms: body.lock_delay_ms,
             label: body.label.clone(),
             value: body.value.clone().map(|value| value.0),
-            key: cx.idempotency_key()?.map(|key| key.id),
+            key: cx.request.idempotency_key(cx.user())?.map(|key| key.id),
         };
         claim.check()?;
         let value_bytes = claim.value.as_ref().map_or(0, Bytes::len);

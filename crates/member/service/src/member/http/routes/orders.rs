@@ -1,15 +1,24 @@
 //! Orders: transactions and sagas that take effect at most once. The first group keeps them.
+//!
+//! An order is stored under its id and the name of its user. A change of users must not let it run again, so
+//! a request also finds the order of a deleted user with its name, and that of a
+//! [former user](Context::former_users). It gets their outcomes only if it may read all participants anyway.
 
 use super::prelude::*;
 use super::transactions::describe_outcome;
+use crate::member::http::permissions::Keys;
 use crate::member::http::request::digest;
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::orders::{self as api, OrderRequest};
-use synod_keyspaces::transactions::HostError;
+use synod_auth::PermissionType;
 use synod_keyspaces::transactions::ops::TTL_MAX;
-use synod_keyspaces::{IdempotencyKey, Limit, Order, Receipt, StoredReceipt};
+use synod_keyspaces::transactions::{HostError, participant_name, participant_names};
+use synod_keyspaces::{GroupId, IdempotencyKey, KeyspaceId, Limit, Order, Receipt, StoredReceipt};
+use synod_protocols::NodeId;
+use synod_protocols::commit::AbortReason;
+use synod_protocols::saga::SagaRecord;
 
 /// Default and minimum time for which an order is kept after its end.
 const RETENTION_MIN: Duration = Duration::from_secs(30 * 86_400);
@@ -17,31 +26,35 @@ const RETENTION_MIN: Duration = Duration::from_secs(30 * 86_400);
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a result as JSON, in bytes.
 const RESULT_BYTES_MAX: usize = 64 << 10;
+/// Begins the stored fingerprint of a user with a revision of creation. That revision follows in 8 bytes, and
+/// then the client's fingerprint. No text has this byte.
+const OWNED: u8 = 0xFF;
 
 const ID: Parameter = Parameter::path("id", "Id of the order, percent-encoded.", "order-17");
 
 routes!(
     /// Show an order
     ///
-    /// Finds only the orders of the same user. An order exists from its commit, from the refusal by a
-    /// participant, or from the start of its saga. Conflicts and timeouts leave none. If a request for the
-    /// order is in progress, this one waits for its end.
+    /// Finds the orders of the same user, and those from before authentication was enabled. An order exists
+    /// from its commit, from the refusal by a participant, or from the start of its saga. Conflicts and
+    /// timeouts leave none. If the leader is running a request for the order, this one waits for its end.
     #[route("GET /v1/orders/{id}", Access::User, leader_only, linearizable, parameters(&[ID]), example_status(404))]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
-        let id = stored_id(cx, &cx.segment(&ID));
-        let settled = cx.coordinate(requests::settle(id.clone())).map(|_, settled| Ok(settled?))?;
-        settled.then_read(move |cx| Ok(cx.state().keyspaces().stored_receipt(&id)?))?.then(describe)
+        let id = stored_id(cx.user(), &cx.segment(&ID));
+        let settled = cx.coordinate(requests::settle(id)).map(|_, settled| Ok(settled?))?;
+        settled.then_read(|cx| Ok(find(cx, &cx.segment(&ID))?.map(|(_, stored)| stored)))?.then(describe)
     }
 );
 
 fn describe(cx: &mut Context<'_, '_>, stored: Option<StoredReceipt>) -> Handled<api::Order> {
     let id = cx.segment(&ID).into_owned();
     let Some(stored) = stored else {
-        let why = "this user has no order with this id: it has not taken effect, or has expired";
+        let why = "this user has no order with this id: it has expired, or has not taken effect so far. A \
+                   request that is on its way may still execute it, so retry only with the same id";
         return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::OrderUnknown, why).into());
     };
 
-    let fingerprint = String::from_utf8_lossy(&stored.request).into_owned();
+    let fingerprint = String::from_utf8_lossy(fingerprint_of(&stored)).into_owned();
     let order = api::Order { id, fingerprint, transaction: None, saga: None };
     let result = result_of(&stored);
     match stored.receipt {
@@ -54,9 +67,11 @@ fn describe(cx: &mut Context<'_, '_>, stored: Option<StoredReceipt>) -> Handled<
 }
 
 /// Returns the key under which the outcome of a request is stored: its order, or else its Idempotency-Key.
+/// `is_same` decides if a stored order with another fingerprint is the same one nevertheless.
 pub(super) fn key_of(
     cx: &Context<'_, '_>,
     order: Option<&OrderRequest>,
+    is_same: impl FnOnce(&StoredReceipt) -> Result<bool, ApiError>,
 ) -> Result<Option<IdempotencyKey>, ApiError> {
     let header = cx.idempotency_key()?;
     let Some(OrderRequest { id, fingerprint, result, retention_ms }) = order else { return Ok(header) };
@@ -83,9 +98,20 @@ pub(super) fn key_of(
         return Err(HostError::TooLarge(Limit::Fixed, why).into());
     }
 
-    let mut key = IdempotencyKey::new(stored_id(cx, id), fingerprint.clone().into());
+    let mut key = match find(cx, id)? {
+        Some((id, stored)) if fingerprint_of(&stored) == fingerprint.as_bytes() || is_same(&stored)? => {
+            IdempotencyKey::new(id, stored.request)
+        }
+        Some(_) => return Err(failure(HostError::KeyReused, true)),
+        None => IdempotencyKey::new(stored_id(cx.user(), id), owned(cx.user_created(), fingerprint)),
+    };
     key.order = Some(Box::new(Order::new(retention, result.into())));
     Ok(Some(key))
+}
+
+/// Returns the fingerprint of an order's first request.
+pub(super) fn fingerprint_of(stored: &StoredReceipt) -> &[u8] {
+    split_owner(stored).1
 }
 
 /// Returns the result that an order has stored.
@@ -96,18 +122,95 @@ pub(super) fn result_of(stored: &StoredReceipt) -> Option<Value> {
 /// Converts the error of a request that may be an order.
 pub(super) fn failure(error: HostError, is_order: bool) -> ApiError {
     match error {
-        HostError::KeyReused if is_order => {
-            let why = "an order with this id exists, but it has another fingerprint or is of another kind: \
-                       check which request it was, and use a new id for a new order";
-            ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, ErrorCode::OrderReused, why)
-        }
+        HostError::KeyReused if is_order => reused("it has other arguments or steps, or is of another kind"),
         error => error.into(),
     }
 }
 
+/// Returns the order that an id means for this request, with the id under which it is stored.
+fn find(cx: &Context<'_, '_>, id: &str) -> Result<Option<(Bytes, StoredReceipt)>, ApiError> {
+    for user in [cx.user().to_owned()].into_iter().chain(cx.former_users()) {
+        let id = stored_id(&user, id);
+        let Some(stored) = cx.state().keyspaces().stored_receipt(&id)? else {
+            if user != cx.user() {
+                cx.require_settled(&id)?;
+            }
+            continue;
+        };
+
+        let is_own = user == cx.user() && split_owner(&stored).0 == cx.user_created();
+        if !is_own && !may_read(cx, &stored.receipt)? {
+            return Err(reused(
+                "it was made without a login or by a deleted user, and this user may not read all of its \
+                 participants",
+            ));
+        }
+        return Ok(Some((id, stored)));
+    }
+    Ok(None)
+}
+
+/// True if the user may read all data from which the outcome of an order can stem.
+fn may_read(cx: &Context<'_, '_>, receipt: &Receipt) -> Result<bool, ApiError> {
+    let registry = cx.state().registry();
+    let mut participants = participants_of(cx, receipt)?;
+    // The result of a function that has only read can stem from any keyspace.
+    if participants.is_empty() {
+        let is_on_log = |id: &NodeId| registry.keyspace_on_log(KeyspaceId(id.0)).is_some();
+        participants.extend(participant_names(registry).map(|(id, _)| id).filter(is_on_log));
+    }
+
+    Ok(participants.into_iter().all(|id| {
+        let id = GroupId::of_participant(id).map_or(id, |(_, space)| NodeId(space.0));
+        let name = participant_name(registry, id);
+        match registry.keyspace(&name) {
+            Some(_) => cx.permit_keys(&name, Keys::Prefix(b""), PermissionType::Read).is_ok(),
+            None => cx.permit_named(Scope::Participant, &name).is_ok(),
+        }
+    }))
+}
+
+fn participants_of(cx: &Context<'_, '_>, receipt: &Receipt) -> Result<Vec<NodeId>, ApiError> {
+    Ok(match receipt {
+        Receipt::Transaction { outcome } => match &outcome.result {
+            Ok(answers) => answers.iter().map(|(participant, _)| *participant).collect(),
+            Err(AbortReason::No { participant, .. }) => vec![*participant],
+            Err(_) => Vec::new(),
+        },
+        Receipt::Saga { saga } => match cx.state().keyspaces().saga_history(*saga)?.first() {
+            Some((_, SagaRecord::Began { plan, .. })) => plan.steps.iter().map(|step| step.service).collect(),
+            _ => Vec::new(),
+        },
+        Receipt::OtherRequest => Vec::new(),
+    })
+}
+
 /// An idempotency key has two parts, so the two never collide.
-fn stored_id(cx: &Context<'_, '_>, id: &str) -> Bytes {
-    digest([b"order", cx.user().as_bytes(), id.as_bytes()])
+fn stored_id(user: &str, id: &str) -> Bytes {
+    digest([b"order", user.as_bytes(), id.as_bytes()])
+}
+
+fn owned(user_created: u64, fingerprint: &str) -> Bytes {
+    match user_created {
+        0 => fingerprint.to_owned().into(),
+        _ => [&[OWNED][..], &user_created.to_be_bytes(), fingerprint.as_bytes()].concat().into(),
+    }
+}
+
+/// Reverses [`owned`].
+fn split_owner(stored: &StoredReceipt) -> (u64, &[u8]) {
+    match stored.request.strip_prefix(&[OWNED]).and_then(<[u8]>::split_first_chunk) {
+        Some((user_created, fingerprint)) => (u64::from_be_bytes(*user_created), fingerprint),
+        None => (0, &stored.request),
+    }
+}
+
+fn reused(difference: &str) -> ApiError {
+    let why = format!(
+        "an order with this id exists and may have taken effect, but {difference}: find out what it has \
+         done, because another id would run the work in addition"
+    );
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, ErrorCode::OrderReused, why)
 }
 
 fn invalid(why: impl Into<String>) -> ApiError {

@@ -44,7 +44,8 @@ routes!(
     ///
     /// All operations take effect, or none. A transaction on keyspaces of this cluster is one log entry, or
     /// reads a snapshot. Otherwise it uses two-phase commit. It waits for locks until its timeout. An aborted
-    /// transaction also returns 200. If its `order` exists, the response is that of the first request.
+    /// transaction also returns 200. A commit returns once its participants have acknowledged it, or names
+    /// the slow ones after a second. If its `order` exists, the response is that of the first request.
     #[route(
         "POST /v1/transactions",
         Access::Write(Scope::Transactions),
@@ -64,7 +65,7 @@ routes!(
             },
             timeout: body.timeout_ms.map_or(TIMEOUT, Duration::from_millis),
             at: body.at.as_deref().map(version).transpose()?,
-            key: orders::key_of(cx, body.order.as_ref())?,
+            key: orders::key_of(cx, body.order.as_ref(), |_| Ok(false))?,
             guard: cx.guard()?,
             client: cx.client().to_string(),
         };
@@ -295,7 +296,7 @@ fn unknown(txn: TxnId, unreachable: &[UnreachableDatabase]) -> ApiError {
 
 pub(super) fn describe_outcome(ended: Ended, result: Option<Value>) -> TransactionOutcome {
     let decision = in_api(ended.decision());
-    let Ended { txn, abort, route, version, answers, .. } = ended;
+    let Ended { txn, abort, route, version, answers, unacknowledged, .. } = ended;
     TransactionOutcome {
         transaction: txn.to_string(),
         decision,
@@ -308,6 +309,7 @@ pub(super) fn describe_outcome(ended: Ended, result: Option<Value>) -> Transacti
         code: abort.as_ref().map(|abort| in_api(abort.code())),
         retry: abort.as_ref().map(Abort::should_retry),
         why: abort.map(|abort| abort.why),
+        unacknowledged,
         result,
     }
 }

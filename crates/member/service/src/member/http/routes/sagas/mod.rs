@@ -1,5 +1,6 @@
 //! Sagas: sequences of steps, each with a compensation that undoes it.
 
+mod fingerprint;
 mod plan;
 
 use super::orders;
@@ -13,13 +14,14 @@ use crate::member::transactions::service_work::{
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
+use synod_api::orders::OrderRequest;
 use synod_api::sagas::{self as api, ResolveStep, Saga, SagaAccepted, SagaPage, StepResult};
 use synod_auth::PermissionType;
 use synod_keyspaces::transactions::{
     HostError, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus, cluster_in_keys,
     outputs,
 };
-use synod_keyspaces::{Limit, Receipt};
+use synod_keyspaces::{IdempotencyKey, Limit, Receipt};
 use synod_protocols::NodeId;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Intervention, Message, PlanError, Refusal, SagaId};
@@ -65,12 +67,15 @@ routes!(
             let why = "the result of a saga is the outputs of its steps: omit `result`";
             return Err(bad_request(ErrorCode::Order, why).into());
         }
-        let key = orders::key_of(cx, body.order.as_ref())?;
+        let key = key_of(cx, body)?;
         // The services of a retried request may no longer exist.
         if let Some(key) = &key
             && let Some(Receipt::Saga { saga }) = cx.state().keyspaces().receipt(key)?
         {
             return done(SagaAccepted { saga: saga.to_string() });
+        }
+        if body.order.is_some() {
+            cx.require_space(Growth::Data)?;
         }
         let plan = plan::of_request(cx, body, key)?;
         body.steps.iter().for_each(|step| cx.note_history_gap(&step.service));
@@ -264,6 +269,22 @@ fn reporting_service(cx: &Context<'_, '_>, key: &StepKey) -> Result<NodeId, Halt
     Ok(NodeId(service.id.0))
 }
 
+/// Returns the key of a request that begins a saga. An order gets the default fingerprint unless it has one.
+fn key_of(cx: &Context<'_, '_>, request: &api::SagaRequest) -> Result<Option<IdempotencyKey>, ApiError> {
+    let Some(order) = request.order.as_ref().filter(|order| order.fingerprint.is_empty()) else {
+        return orders::key_of(cx, request.order.as_ref(), |_| Ok(false));
+    };
+    let order = OrderRequest { fingerprint: fingerprint::of(&request.steps), ..order.clone() };
+    orders::key_of(cx, Some(&order), |stored| match stored.receipt {
+        // An order that was stored without a fingerprint matches every plan.
+        Receipt::Saga { saga } => {
+            Ok(orders::fingerprint_of(stored).is_empty()
+                || fingerprint::is_plan_of(cx, saga, &request.steps)?)
+        }
+        _ => Ok(false),
+    })
+}
+
 fn intervene(cx: &mut Context<'_, '_>, what: Intervention) -> Handled<SagaAccepted> {
     let saga = parse_id(&cx.segment(&ID))?;
     let found = find(cx, saga);
@@ -305,7 +326,8 @@ fn may_read_all(cx: &Context<'_, '_>) -> bool {
 }
 
 fn is_visible(cx: &Context<'_, '_>, saga: &SagaStatus) -> bool {
-    may_read_all(cx) || (!cx.user().is_empty() && saga.label.user == cx.user())
+    let is_own = saga.label.user == cx.user() && saga.user_created == cx.user_created();
+    may_read_all(cx) || (!cx.user().is_empty() && is_own)
 }
 
 pub(super) fn parse_wait(text: &str) -> Result<Duration, ApiError> {

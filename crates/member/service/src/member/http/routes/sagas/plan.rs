@@ -12,8 +12,8 @@ use synod_api::sagas::{self as api, SagaRequest};
 use synod_keyspaces::transactions::check_op;
 use synod_keyspaces::transactions::outputs::{self, Misuse, Outline, Planned};
 use synod_keyspaces::{IdempotencyKey, Label};
+use synod_protocols::NodeId;
 use synod_protocols::saga::{Plan, PlanError, Retry, STEPS_MAX, Step};
-use synod_protocols::{NodeId, Wire};
 
 /// Maximum length of the name of a saga or step, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -42,7 +42,7 @@ pub(super) fn of_request(
     }
     let steps = request.steps.iter().map(|step| convert(cx, step)).collect::<Result<_, _>>()?;
     check_references(&request.steps)?;
-    Ok(Plan { steps, label: label.to_bytes() })
+    Ok(Plan { steps, label: label.encode(cx.user_created()) })
 }
 
 /// Bounds the work of the later checks, and a step's input, which has an output for each name in `after`.
