@@ -20,7 +20,7 @@ Enter at the prompt:
 
 Recover the member with the highest epoch, and among those the one with the
 highest entry:
-  synod recover n1.data --to n1-new.data --bump-revision clock --mark-compacted --yes
+  synod recover n1.data --to n1-new.data --yes
 
 The old directory does not change. Never start it again: its former peers would
 accept it as their member. See docs/how-to/disaster-recovery.md, and for one of
@@ -54,26 +54,23 @@ pub struct Recover {
 /// Options for the revision of a recovered or restored cluster.
 #[derive(Args, Debug)]
 pub struct Revisions {
-    /// Raise the revision, so that revisions and fencing tokens do not repeat. `clock` continues at the time
-    /// in microseconds. A number is added, and must exceed the number of lost revisions
-    #[arg(long, value_name = "clock|NUMBER", requires = "mark_compacted")]
+    /// Keep all revisions, versions and fencing tokens, and the history. Only for a planned migration: if
+    /// the old cluster wrote anything later, clients see those numbers again
+    #[arg(long, conflicts_with_all = ["bump_revision", "mark_compacted"])]
+    pub keep_revisions: bool,
+    /// Increase of revisions, versions and fencing tokens, so that none repeats. `clock` continues at the
+    /// time in microseconds. A number is added, and must exceed the lost changes of each API [default: clock]
+    #[arg(long, value_name = "clock|NUMBER")]
     pub bump_revision: Option<RevisionBump>,
-    /// Compact the history before the raised revision, so that watchers get an error and read again
-    #[arg(long, requires = "bump_revision")]
+    /// Accepted as in etcdutl. The history before a raised revision is always compacted
+    #[arg(long)]
     pub mark_compacted: bool,
 }
 
 impl Revisions {
-    /// Warns if the revision was not raised.
-    pub fn maybe_warn(&self) {
-        if self.bump_revision.is_none() {
-            eprintln!(
-                "Warning: the revision was not raised. If the old cluster had later revisions, they are used \
-                 again: fencing tokens go back, and watchers miss changes without an error. To prevent that, \
-                 do not start the new directory. Repeat the command with another directory, and with \
-                 --bump-revision clock --mark-compacted."
-            );
-        }
+    /// Returns the increase of the revision, or `None` if it is kept.
+    pub fn bump(&self) -> Option<RevisionBump> {
+        (!self.keep_revisions).then(|| self.bump_revision.unwrap_or_default())
     }
 }
 
@@ -89,7 +86,7 @@ pub fn run(options: &Recover) -> Done {
         entries_from: options.until.map(Index),
         groups: options.without_group.iter().copied().map(GroupId).collect(),
     };
-    let bump = options.revisions.bump_revision;
+    let bump = options.revisions.bump();
     let mut found = None;
     let done = synod_server::recover_without(&options.from, &options.to, bump, &omitted, |remains| {
         if !options.json {
@@ -103,7 +100,6 @@ pub fn run(options: &Recover) -> Done {
     if !done {
         return Err(Failure::No("Nothing was changed.".to_owned()));
     }
-    options.revisions.maybe_warn();
     let member = MemberAddress {
         name: remains.member.clone(),
         peers: remains.peers.clone(),

@@ -28,9 +28,9 @@ Examples:
   # Through standard output and input, for a container without other programs
   synod snapshot save - | synod snapshot status -
   # A new cluster of one member, with the data of the snapshot
-  synod snapshot restore monday.snapshot --data-dir restored.data --bump-revision clock --mark-compacted
-  # The same with the data of an etcd cluster, saved by `etcdctl snapshot save`
-  synod snapshot restore --from-etcd etcd.snapshot --data-dir restored.data
+  synod snapshot restore monday.snapshot --data-dir restored.data
+  # A migration from a stopped etcd cluster, saved by `etcdctl snapshot save`
+  synod snapshot restore --from-etcd etcd.snapshot --data-dir restored.data --keep-revisions
   # A directory for each member: all/n1, all/n2 and all/n3
   synod snapshot restore monday.snapshot --data-dir all --initial-cluster \\
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
@@ -361,7 +361,6 @@ fn restore(options: &SnapshotRestore) -> Done {
         }
         None => vec![data_dir.display().to_string()],
     };
-    options.revisions.maybe_warn();
     if *json {
         println!(
             "{}",
@@ -399,7 +398,7 @@ fn restore(options: &SnapshotRestore) -> Done {
 
 fn create(options: &SnapshotRestore, file: &Path, founders: Founders<'_>) -> Result<Created, Failure> {
     let SnapshotRestore { data_dir, cluster, .. } = options;
-    let bump = options.revisions.bump_revision;
+    let bump = options.revisions.bump();
     if !options.from_etcd {
         let restored = synod_server::restore_snapshot(file, data_dir, founders, cluster.as_deref(), bump);
         let restored = restored.map_err(failure)?;

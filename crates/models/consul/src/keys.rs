@@ -7,12 +7,16 @@ use crate::footprint;
 use crate::layout::{ENTRY, KEY_BYTES_MAX, LARGE_VALUE, keyed};
 use crate::records::{Behavior, Content, Entry, Index, Indexed, SessionId};
 use bytes::Bytes;
-use synod_protocols::wire_format;
+use std::ops::ControlFlow;
+use synod_protocols::{Wire, wire_format};
 use synod_replica::model::locks::{self, Conflict, Mode};
+use synod_replica::model::{ModelError, Table};
 
 /// Maximum size of a value inside its entry, in bytes. Larger ones are stored apart, so that lists of keys,
 /// deletions and the ends of sessions do not read them.
 const INLINE_BYTES_MAX: usize = 512;
+/// Number of keys that one call of [`skip_lock_indexes`] changes.
+const PART_KEYS: usize = 4_096;
 
 #[derive(Clone, Default)]
 struct Stored {
@@ -26,6 +30,33 @@ struct Stored {
 wire_format!(struct Stored { value, flags, lock_index, session });
 
 type Record = Indexed<Stored>;
+
+/// Adds to the lock indexes of some keys, see [`Consul::skip_lock_indexes`](crate::Consul::skip_lock_indexes).
+pub(crate) fn skip_lock_indexes(
+    table: &mut Table,
+    from: &[u8],
+    skipped: u64,
+    index: Index,
+) -> Result<Option<Bytes>, ModelError> {
+    let mut entries = Vec::new();
+    let mut next = None;
+    table.scan_from(&keyed(ENTRY, b""), from, &mut |key, value| {
+        if entries.len() == PART_KEYS {
+            next = Some(key);
+            return ControlFlow::Break(());
+        }
+        entries.push((key, value.clone()));
+        ControlFlow::Continue(())
+    })?;
+
+    for (key, value) in entries {
+        let mut entry: Record = decode(value)?;
+        entry.record.lock_index += skipped;
+        entry.modify_index = index;
+        table.put(&key, entry.to_bytes());
+    }
+    Ok(next)
+}
 
 impl Draft<'_> {
     /// Executes an operation, and returns its results.

@@ -227,6 +227,18 @@ impl Consul {
         locks::skip_to(&mut self.table, generation)
     }
 
+    /// Adds to the lock indexes of some keys, because a lost history may have locked them that often. That
+    /// modifies them at the current index, so call [`Consul::skip_to`] first.
+    ///
+    /// Begins at the position `from`, which is empty at first. Returns the position of the next call, or
+    /// `None` after the last key.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn skip_lock_indexes(&mut self, from: &[u8], skipped: u64) -> Result<Option<Bytes>, ModelError> {
+        crate::keys::skip_lock_indexes(&mut self.table, from, skipped, self.header.index)
+    }
+
     pub(crate) fn draft(&self) -> Draft<'_> {
         Draft::new(&self.table, self.header, Index(self.header.index.0 + 1))
     }

@@ -1,17 +1,21 @@
 //! Import of a history that another store with the same semantics has recorded, such as etcd's.
 
 use bytes::Bytes;
+use std::ops::ControlFlow;
 
 use crate::layout::{
-    KEY_BYTES_MAX, Record, Stamp, Version, attached_key, change_key, current_key, version_key,
+    KEY_BYTES_MAX, Record, Span, Stamp, Version, attached_key, change_key, current_key, user_key, version_key,
 };
 use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Code, Error, Refusal};
-use crate::store::{Revision, Store};
+use crate::store::{CURRENT_VALUES, Revision, Store, corrupt};
 use crate::validate::check_new_key;
 use synod_replica::map::OrderedMap;
+
+/// Number of keys that one call of [`Store::skip_versions`] changes.
+const PART_KEYS: usize = 4_096;
 
 impl<M: OrderedMap> Store<M> {
     /// Adds a put of another store, with its revisions, version and lease. `sub` is its number within the
@@ -119,6 +123,33 @@ impl<M: OrderedMap> Store<M> {
     pub fn skip_to(&mut self, Revision(revision): Revision) -> Result<(), Error<M::Error>> {
         self.meta.revision = self.meta.revision.max(revision);
         self.compact(&CompactionRequest { revision, physical: false }).map(drop)
+    }
+
+    /// Adds to the versions of some keys, because a lost history may have written them that often. Begins at
+    /// the key `from`, and returns the key for the next call, or `None` after the last one.
+    ///
+    /// # Errors
+    /// Errors of the map, and damaged records.
+    pub fn skip_versions(&mut self, from: &[u8], skipped: i64) -> Result<Option<Bytes>, Error<M::Error>> {
+        let mut records = Vec::new();
+        let mut next = None;
+        let (from, to) = Span::From(from).in_current();
+        let mut visit = |key: &Bytes, record: &Bytes| {
+            if records.len() == PART_KEYS {
+                next = Some(user_key(key));
+                return ControlFlow::Break(());
+            }
+            records.push((key.clone(), record.clone()));
+            ControlFlow::Continue(())
+        };
+        self.map.scan(&from, Some(&to), &mut visit).map_err(Error::Map)?;
+
+        for (key, record) in records {
+            let mut current = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
+            current.version = current.version.saturating_add(skipped);
+            self.map.put(key, current.encode());
+        }
+        Ok(next)
     }
 
     /// Moves the current value of a key to the old versions, and detaches the key from its lease. Returns

@@ -435,8 +435,9 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     let recover = ["recover", from.to_str().expect("text"), "--to", to.to_str().expect("text")];
     let (code, _, err) = cluster.synod(&recover);
     assert!(code == 2 && err.contains("--yes") && !to.exists(), "{code} {err}");
-    let (code, _, err) = cluster.synod(&[&recover[..], &["--yes", "--bump-revision", "1000"]].concat());
-    assert!(code == 2 && err.contains("--mark-compacted") && !to.exists(), "{code} {err}");
+    let (code, _, err) =
+        cluster.synod(&[&recover[..], &["--yes", "--bump-revision=1", "--keep-revisions"]].concat());
+    assert!(code == 2 && err.contains("--keep-revisions") && !to.exists(), "{code} {err}");
     let confirmed = ["--yes", "--bump-revision", "1000", "--mark-compacted"];
     let (code, printed, err) = cluster.synod(&[&recover[..], &confirmed].concat());
     assert_eq!((code, err.as_str()), (0, ""));
@@ -478,9 +479,17 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
 
     cluster.signal("n1", Signal::KILL);
     let member = cluster.founders[0].clone();
-    let (code, printed, err) =
-        cluster.synod(&["snapshot", "restore", &file, "--data-dir", &to, "--member", &member]);
-    assert!(code == 0 && err.contains("Warning: the revision was not raised"), "{code} {err}");
+    let (code, printed, err) = cluster.synod(&[
+        "snapshot",
+        "restore",
+        &file,
+        "--data-dir",
+        &to,
+        "--member",
+        &member,
+        "--keep-revisions",
+    ]);
+    assert_eq!(code, 0, "{err}");
     assert!(printed.contains(&format!("with revision {} ", saved["revision"])), "{printed}");
     cluster.paste("n1", &printed);
     cluster.eventually("n1 has the data", |cluster| {
@@ -500,7 +509,7 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     let member = cluster.founders[0].clone();
     let restore: [&str; 8] =
         ["snapshot", "restore", "--from-etcd", sample, "--data-dir", &to, "--member", &member];
-    let (code, printed, err) = cluster.synod(&restore);
+    let (code, printed, err) = cluster.synod(&[&restore[..], &["--keep-revisions"]].concat());
     assert_eq!(code, 0, "{err}");
     assert!(printed.contains("Imported users (2)") && printed.contains("revision 62"), "{printed}");
     cluster.paste("n1", &printed);

@@ -190,25 +190,28 @@ fn authentication_admits_only_users_with_the_role() {
 }
 
 #[test]
-fn a_restore_with_a_bump_keeps_the_nodes_and_raises_the_zxid() {
+fn a_restore_keeps_the_nodes_and_repeats_no_zxid_version_or_sequence_number() {
     let single = Single::new();
     let server = single.start("data");
+    let set = |version| Request::SetData { path: "/kept".into(), data: None, version };
     block_on(async {
         let mut old = single.session().await;
         ok(&mut old, create("/kept", 0)).await;
-        let kept = ok(&mut old, get("/kept")).await;
+        let Response::Data(kept, saved) = ok(&mut old, get("/kept")).await else { panic!("no data") };
         single.run("snapshot save a.snapshot");
         old.pipeline(&vec![create("/lost", Create::SEQUENTIAL); 100]).await.expect("replies");
+        ok(&mut old, set(0)).await;
         server.stop().expect("it stops");
         let peers = &single.addresses[3];
-        single.run(&format!(
-            "snapshot restore a.snapshot --data-dir new --member n1={peers} --bump-revision 1000 \
-         --mark-compacted"
-        ));
+        single.run(&format!("snapshot restore a.snapshot --data-dir new --member n1={peers}"));
+
         let _server = single.start("new");
         let mut new = single.session().await;
-        assert_eq!(ok(&mut new, get("/kept")).await, kept);
-        assert!(new.zxid() > old.zxid());
+        let Response::Data(data, stat) = ok(&mut new, get("/kept")).await else { panic!("no data") };
+        assert_eq!((data, stat.mzxid), (kept, saved.mzxid));
+        assert!(new.zxid() > old.zxid() && stat.version > 1, "{stat:?}");
+        let created = ok(&mut new, create("/lost", Create::SEQUENTIAL)).await;
+        assert!(matches!(&created, Response::Created(path, _) if **path > *"/lost0000000100"), "{created:?}");
         let resumed = Session::connect(&single.addresses[0], TIMEOUT, &old.handshake()).await;
         assert!(resumed.expect("a reply").is_none());
     });

@@ -35,6 +35,8 @@ struct Contents {
     header: Option<Header>,
     /// The revision, including that of `--bump-revision`.
     revision: u64,
+    /// True if `--bump-revision` has raised the revision.
+    is_bumped: bool,
 }
 
 /// Waits for the other members, and commits the [`replacement`] of the restored data.
@@ -44,7 +46,8 @@ pub(super) fn adopt(config: &mut Config, cluster: RestoredCluster) -> Result<(),
     let unreadable = |error| bad(format!("cannot be read: {error}"));
     let input = File::open(&file).map_err(unreadable)?;
     let bytes = input.metadata().map_err(unreadable)?.len();
-    let Contents { digest, header, revision } = summarize(&input, bytes, cluster.id).map_err(bad)?;
+    let Contents { digest, header, revision, is_bumped } =
+        summarize(&input, bytes, cluster.id).map_err(bad)?;
     if let Some(saved) = header.as_ref().map(|header| &header.charter.protocol)
         && *saved != config.protocol
     {
@@ -60,16 +63,17 @@ pub(super) fn adopt(config: &mut Config, cluster: RestoredCluster) -> Result<(),
     let Some(header) = header else {
         let store = import_into(&new, &file, (&input, bytes), i64::MAX)?;
         let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
-        let identity =
-            backup::restore_etcd(protocol, &mut machine, new.cluster(), Skip { clock, bump: None })
-                .map_err(|error| new.failed(error.to_string()))?;
+        let bump = (!is_bumped).then(RevisionBump::default);
+        let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), Skip { clock, bump })
+            .map_err(|error| new.failed(error.to_string()))?;
         return new.finish(machine, &[], &identity);
     };
     if header.is_stale {
         tracing::warn!("the snapshot was saved without a quorum, so it may lack acknowledged writes");
     }
     // `etcdutl` has raised only etcd's revision. This raises the counters of all APIs.
-    let bump = NonZeroU64::new(revision.saturating_sub(header.revision)).map(RevisionBump::By);
+    let by = NonZeroU64::new(revision.saturating_sub(header.revision));
+    let bump = Some(by.map(RevisionBump::By).unwrap_or_default());
     let built = restore::build(new, protocol, &file, (&input, bytes), header, Skip { clock, bump })?;
     built.left.iter().for_each(|line| tracing::warn!("{line}"));
     Ok(())
@@ -146,5 +150,10 @@ fn summarize(input: &File, bytes: u64, cluster: u64) -> Result<Contents, String>
     if header.take_if(|header| header.revision < last_change).is_some() {
         tracing::warn!("restores only etcd's data, because etcd has changed it since Synod saved the rest");
     }
-    Ok(Contents { digest: Digits(hash.finalize().into()), header, revision: last_change.max(last_bump) })
+    Ok(Contents {
+        digest: Digits(hash.finalize().into()),
+        header,
+        revision: last_change.max(last_bump),
+        is_bumped: last_bump > last_change,
+    })
 }

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use synod_runtime::Error;
+use synod_service::backup::RevisionBump;
 use synod_storage::{create_private, has_etcd_data, hold, lock, replacement, sync_directory, write_identity};
 
 /// A file that exists if the member's last start had `--force-new-cluster`.
@@ -103,11 +104,11 @@ fn recover_once(path: &Path) -> Result<(), Error> {
         );
         return Ok(());
     }
-    recover(path, &path.join(replacement::READY), None, |remains| {
+    recover(path, &path.join(replacement::READY), Some(RevisionBump::default()), |remains| {
         remains.losses.iter().chain(&remains.incomplete).for_each(|line| tracing::warn!("{line}"));
         tracing::warn!(
             "force-new-cluster: continues as the only member, at revision {}. Later writes that only other \
-             members have are lost, and their revisions are used again. The old data stays in {}/replaced-*",
+             members have are lost. The old data stays in {}/replaced-*",
             remains.revision,
             path.display()
         );

@@ -17,7 +17,7 @@ use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::ModelError;
 use synod_replica::{
     ClusterId, Disk, LogProtocol, ReplicaConfig, Salvage, Salvaged, StartError, StateMachine, Stored,
-    Versions, bootstrap_alone, bootstrap_together, skip_member_ids,
+    Versions, WallTime, bootstrap_alone, bootstrap_together, skip_member_ids,
 };
 
 /// Id of the first member of a restored cluster.
@@ -102,7 +102,7 @@ pub fn restore(
         position = next;
     }
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
-    skip.revisions(machine)?;
+    skip.revisions(machine, &metadata)?;
     let [only] = &new.members[..] else {
         bootstrap_together(machine, metadata)?;
         // Such a membership cannot reserve ids, so the founders begin after those that are used.
@@ -124,9 +124,11 @@ pub fn restore_etcd(
     skip: Skip,
 ) -> Result<Identity, BootstrapError> {
     machine.reset_checksum()?;
-    skip.revisions(machine)?;
     // The state counts as the first entry of the new cluster's log.
     let metadata = Metadata { applied: Index(1), ..Metadata::empty(Versions::SUPPORTED.newest) };
+    // ZooKeeper's tree had no history in etcd, however old the store is.
+    let time = WallTime(u64::try_from(skip.clock.as_millis()).unwrap_or(u64::MAX));
+    skip.revisions(machine, &Metadata { time, ..metadata.clone() })?;
     bootstrap_together(machine, metadata)?;
     Ok(first_member(protocol, FIRST_MEMBER, new))
 }
@@ -166,7 +168,7 @@ pub fn recover(
             let pending = PendingRecovery { intact_until, without: omitted.groups.clone() };
             succeed_group(machine.keyspaces_mut(), old.charter.cluster, secret, pending)?;
             machine.keyspaces_mut().replace_secret(secret);
-            Ok(skip.revisions(machine)?)
+            Ok(skip.revisions(machine, metadata)?)
         })
     });
     let salvaged = salvaged.map_err(|error| match error {

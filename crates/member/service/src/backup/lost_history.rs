@@ -4,6 +4,7 @@
 
 use super::BootstrapError;
 use crate::Machine;
+use bytes::Bytes;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
@@ -13,9 +14,10 @@ use synod_keyspaces::transactions::cluster_in_keys;
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
 use synod_replica::identity::Charter;
-use synod_replica::metadata::Metadata;
+use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::locks::{Generation, last_generation};
-use synod_replica::{LogProtocol, WallTime, skip_member_ids};
+use synod_replica::{LogProtocol, StateMachine, Stored, WallTime, skip_member_ids};
+use synod_zookeeper::LostHistory;
 use synod_zookeeper::protocol::Zxid;
 
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
@@ -30,12 +32,13 @@ const MEMBER_ID_MAX: u64 = 900_000;
 
 /// Increase of the revision in a restored or recovered cluster. The history before the new revision counts as
 /// compacted, so watchers get an error, and read their keys again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RevisionBump {
     /// Adds a number. It must exceed the number of revisions that were lost.
     By(NonZeroU64),
     /// Continues at the time in microseconds since 1970. That also exceeds the revisions of clusters that
     /// were created from the same data in this way.
+    #[default]
     Clock,
 }
 
@@ -61,23 +64,42 @@ impl FromStr for RevisionBump {
 pub struct Skip {
     /// Time since 1970. It must be later than at every earlier use of the same data.
     pub clock: Duration,
-    /// Increase of the revision. Without one, revisions and fencing tokens repeat.
+    /// Increase of the revision. Without one, all numbers are kept, so those of a lost history repeat.
     pub bump: Option<RevisionBump>,
 }
 
 impl Skip {
-    /// Raises the counter of each data model, if there is a bump.
-    pub(super) fn revisions(self, machine: &mut Machine) -> Result<(), BootstrapError> {
+    /// Raises the counters of each data model and of each of their keys, if there is a bump. `metadata`
+    /// belongs to the state, which is committed in between to limit the memory.
+    pub(super) fn revisions(self, machine: &mut Machine, metadata: &Metadata) -> Result<(), BootstrapError> {
         let Some(bump) = self.bump else { return Ok(()) };
-        let index = self.beyond(bump, machine.consul().index().0)?;
+
+        // The counter of a key cannot have advanced by more than that of its data model.
+        let last = machine.consul().index().0;
+        let index = self.beyond(bump, last)?;
         machine.models_mut().consul.skip_to(synod_consul::Index(index))?;
-        let revision = self.beyond(bump, machine.store().revision().0.unsigned_abs())?;
-        machine.store_mut().skip_to(Revision(revision.cast_signed()))?;
+        in_parts(machine, metadata, |machine, from| {
+            Ok(machine.models_mut().consul.skip_lock_indexes(from, index - last)?)
+        })?;
+
+        let last = machine.store().revision().0;
+        let revision = self.beyond(bump, last.unsigned_abs())?.cast_signed();
+        machine.store_mut().skip_to(Revision(revision))?;
+        in_parts(machine, metadata, |machine, from| {
+            Ok(machine.store_mut().skip_versions(from, revision - last)?)
+        })?;
+
         let generation = self.beyond(bump, last_generation(machine.locks().table())?.0)?;
         machine.models_mut().locks.skip_to(Generation(generation))?;
-        let tree = &mut machine.models_mut().zookeeper;
-        tree.skip_to(Zxid(self.beyond(bump, tree.zxid().0.unsigned_abs())?.cast_signed()));
-        Ok(())
+
+        let last = machine.models().zookeeper.zxid().0.unsigned_abs();
+        let zxid = self.beyond(bump, last)?;
+        machine.models_mut().zookeeper.skip_to(Zxid(zxid.cast_signed()));
+        let duration = self.clock.saturating_sub(Duration::from_millis(metadata.time.0));
+        let lost = LostHistory { duration, changes_max: zxid - last };
+        in_parts(machine, metadata, |machine, from| {
+            Ok(machine.models_mut().zookeeper.skip_versions(from, lost)?)
+        })
     }
 
     /// Returns the value at which a counter continues. It fits into an `i64`.
@@ -128,4 +150,18 @@ pub(super) fn skip_cluster_ids(
     // Member ids must stay smaller still. They follow the index, which includes all earlier gaps.
     let highest = NodeId((metadata.applied.0 / INDEXES_PER_MEMBER_ID).min(MEMBER_ID_MAX));
     skip_member_ids(protocol, metadata, founders, highest);
+}
+
+/// Changes the state in parts, and commits each. `change` gets a position, and returns the next one.
+fn in_parts(
+    machine: &mut Machine,
+    metadata: &Metadata,
+    change: impl Fn(&mut Machine, &[u8]) -> Result<Option<Bytes>, BootstrapError>,
+) -> Result<(), BootstrapError> {
+    let mut position = Bytes::new();
+    while let Some(next) = change(machine, &position)? {
+        machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
+        position = next;
+    }
+    Ok(())
 }

@@ -14,6 +14,7 @@ mod draft;
 mod import;
 mod layout;
 mod lookups;
+mod lost_history;
 mod reads;
 mod sessions;
 mod store;
@@ -24,12 +25,13 @@ pub(crate) use children::LongList;
 pub(crate) use layout::Record;
 pub use layout::{CONTAINER_DELAY, PREFIX};
 pub(crate) use lookups::Lookups;
+pub use lost_history::LostHistory;
 pub(crate) use reads::LIST_PART_BYTES;
 pub use sessions::SessionInfo;
 
 use crate::command::{Applied, Command, TAG, Written};
 use crate::limits::Limit;
-use crate::protocol::{ErrorCode, Request, Response, SessionId, Zxid, opcode};
+use crate::protocol::{ErrorCode, Request, Response, SessionId, opcode};
 use bytes::Bytes;
 use children::ChildCache;
 use draft::{Draft, Writer};
@@ -263,18 +265,6 @@ impl Tree {
             _ => 0,
         };
         operations * OPERATION_RECORDS
-    }
-
-    /// Continues at a higher zxid, because this state bootstraps a cluster that has lost the end of its
-    /// history.
-    ///
-    /// No session can be continued: its client may rely on lost nodes, and its watches would not fire for
-    /// them. Ephemeral nodes stay until their client learns that, or until their session's timeout.
-    pub fn skip_to(&mut self, zxid: Zxid) {
-        self.meta.zxid = self.meta.zxid.max(zxid);
-        for id in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.change_session(id, &|session| session.is_lost = true);
-        }
     }
 
     /// Returns the leases of the sessions and timers.

@@ -35,7 +35,7 @@ impl Cluster<'_> {
         let machine = Machine::open(map.open().expect("the copy has space"))?
             .with_first_version(first_version(self.run.script));
         let keys = (Digits([0xfe; 32]), Secret([rng.next(), rng.next()]));
-        let skip = Skip { clock: true_time(self.run.now), bump: Some(RevisionBump::Clock) };
+        let skip = Skip { clock: true_time(self.run.now), bump: Some(RevisionBump::default()) };
         let (identity, mut salvaged) = recover(
             self.protocol,
             (machine, &mut node.host.disk.copy()),

@@ -18,6 +18,7 @@ mod model;
 pub(crate) use model::Keys;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use synod_etcd::proto::mvccpb::KeyValue;
 use synod_etcd::{Command, Refusal, Response};
 
 /// Request of a client.
@@ -100,9 +101,15 @@ impl MvccChecker {
         self.history.range(..=revision).next_back().expect("the history begins before all revisions").1
     }
 
-    /// True if these were the keys at this revision or a later one.
+    /// True if these were the keys at this revision or a later one, apart from raised versions.
     pub(crate) fn had_since(&self, revision: i64, keys: &Keys) -> bool {
-        self.keys_at(revision) == keys || self.history.range(revision..).any(|(_, later)| later == keys)
+        let is_equal = |had: &Keys| {
+            had.len() == keys.len()
+                && had.values().zip(keys.values()).all(|(had, kv)| {
+                    kv.version >= had.version && KeyValue { version: had.version, ..kv.clone() } == *had
+                })
+        };
+        is_equal(self.keys_at(revision)) || self.history.range(revision..).any(|(_, later)| is_equal(later))
     }
 
     /// Adds the next revision to the history.

@@ -20,6 +20,9 @@ fn member(number: usize, flags: &str) -> String {
     )
 }
 
+/// A script that succeeds if the store's revision and the version of the key `a` follow the clock.
+const IS_BUMPED: &str = r#"etcdctl get a -w json | grep -E '"revision":[0-9]{16}.*"version":[0-9]{16}'"#;
+
 /// Returns a script whose commands use this member.
 fn at(number: usize, script: &str) -> String {
     format!("export SYNOD_ENDPOINTS=127.0.0.1:$P{0} ETCDCTL_ENDPOINTS=127.0.0.1:$P{0}; {script}", number + 3)
@@ -68,6 +71,7 @@ fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
         assert_eq!(machine.run(0, "ls d0/replaced-*/IDENTITY").lines().count(), recoveries);
     }
     machine.eventually("grep 'force-new-cluster is ignored' log");
+    machine.eventually(&at(0, IS_BUMPED));
 }
 
 #[test]
@@ -93,6 +97,7 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
             number,
             "synod get --etcd a | grep kept; synod get --keyspace notes b | grep also",
         ));
+        machine.eventually(&at(number, IS_BUMPED));
         machine.run(0, &format!("cd d{number}; test -f member; ls replaced-1/KEY replaced-2/member/snap/db"));
     }
     machine.eventually(&at(1, "synod member list | grep n0; synod verify"));

@@ -10,7 +10,7 @@ use super::{BLOCKED_BEHIND, Cluster, INDEX_RAISED, WOKEN, WOKEN_BY_DELETION, WOK
 use crate::cluster::{Output, root};
 use std::time::Duration;
 use synod_consul::api::{Blocking, Operation, Read};
-use synod_consul::{Answer, Consul, Query};
+use synod_consul::{Answer, Consul, Item, Query};
 use synod_protocols::Rng;
 use synod_protocols::log::Index;
 use synod_service::member::{Response, TaskId, consul};
@@ -187,7 +187,20 @@ impl Queries {
             if restored.items != lost.items && !successor.is_news(restored.index, lost.index) {
                 return Err(format!("{:?} blocks although the restore has changed it", watcher.query));
             }
+            for (key, used) in lock_indexes(lost) {
+                if lock_indexes(&restored).any(|(other, index)| other == key && index < used) {
+                    return Err(format!("the lock index {used} of {key:?} is used again after a restore"));
+                }
+            }
         }
         Ok(())
     }
+}
+
+/// Returns the keys in an answer, with their lock indexes.
+fn lock_indexes(answer: &Answer) -> impl Iterator<Item = (&[u8], u64)> {
+    answer.items.iter().filter_map(|item| match item {
+        Item::Entry(entry) => Some((&entry.key[..], entry.lock_index)),
+        _ => None,
+    })
 }

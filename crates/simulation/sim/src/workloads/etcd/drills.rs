@@ -11,7 +11,9 @@
 //! - A recovered cluster has every entry that its member had stored and knew to be committed.
 //! - The new cluster starts, and accepts a write.
 //! - It repeats no id of a saga or a transaction. A recovered one repeats no log index, member id or secret.
-//! - After a bump it repeats no revision, and so no fencing token. Old revisions count as compacted.
+//! - It repeats no revision, version or fencing token of any API, and old revisions count as compacted.
+//!
+//! Most drills use the defaults. The others add a number, or keep the revisions and skip that last check.
 
 mod backup;
 mod spare;
@@ -88,7 +90,11 @@ impl Etcd {
         self.drills.count += 1;
         let mut rng = dice(cluster.run.script.seed, Purpose::Drill, 0, 0, self.drills.count);
         let index = pick(&mut rng, &cluster.machines_of(0).collect::<Vec<_>>());
-        let bump = [None, Some(RevisionBump::By(BUMP)), Some(RevisionBump::Clock)][rng.below(3) as usize];
+        let bump = match rng.below(6) {
+            0 => None,
+            1 => Some(RevisionBump::By(BUMP)),
+            _ => Some(RevisionBump::default()),
+        };
         let skip = Skip { clock: CLOCK_ORIGIN + Duration::from_nanos(cluster.run.now), bump };
         let (promise, result) = match self.drills.count % 3 {
             1 => return self.request_backup(cluster, index),
@@ -239,6 +245,9 @@ impl Etcd {
         if revision <= used {
             return Err(format!("a write got revision {revision}, but {used} was already used").into());
         }
+        if let Some(old) = cluster.state_of(0) {
+            check_versions(old, spare.replica().machine())?;
+        }
         let read = spare.replica().machine().store().range(&mvcc::all_keys(lost));
         match read.err().and_then(|error| error.refusal().cloned()) == Some(Refusal::COMPACTED) {
             true => Ok(spare),
@@ -262,6 +271,19 @@ impl Ids {
         }
         Ok(ids)
     }
+}
+
+/// Checks that no key of the successor has a lower version than in the old cluster.
+fn check_versions(old: &Machine, successor: &Machine) -> Result<(), Broken> {
+    // The old member may have a damaged state.
+    let Ok(seen) = old.store().range(&mvcc::all_keys(0)) else { return Ok(()) };
+    let seen = BTreeMap::from_iter(seen.kvs.into_iter().map(|kv| (kv.key, kv.version)));
+    for kv in successor.store().range(&mvcc::all_keys(0))?.kvs {
+        if let Some(used) = seen.get(&kv.key).filter(|used| kv.version < **used) {
+            return Err(format!("the version of {:?} fell from {used} to {}", kv.key, kv.version).into());
+        }
+    }
+    Ok(())
 }
 
 fn is_altered(map: &SimMap) -> Result<bool, Broken> {

@@ -61,6 +61,26 @@ impl Ledger {
         &self.history[zxid.0 as usize].1
     }
 
+    /// Checks that no counter of a restored or recovered tree is below a value that it ever had.
+    pub(super) fn check_successor(&self, successor: &Tree) -> Checked {
+        let zxid = successor.zxid();
+        let used = self.zxid();
+        ensure(zxid >= used, "restore", || format!("the zxid fell from {used} to {zxid}"))?;
+
+        for node in successor.all_nodes().expect("the new state is intact") {
+            let new = node.stat;
+            for (state, _) in &self.history {
+                let Some(old) = state.get(node.path.as_str()).map(|old| old.stat) else { continue };
+                // A container that has had no child starts again, as it would after its deletion.
+                let is_raised = new.version >= old.version
+                    && new.aversion >= old.aversion
+                    && (new.cversion >= old.cversion || new.cversion == 0 && new.version > 0);
+                ensure(is_raised, "restore", || format!("{} went back from {old:?} to {new:?}", node.path))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the xid of a new request.
     pub(super) fn register(&mut self, previous_write: Option<i32>) -> i32 {
         self.requests.push(Sent { previous_write, written: None });

@@ -171,9 +171,7 @@ impl Workload for ZooKeeper {
     }
 
     fn on_bumped(&mut self, cluster: &mut Cluster<'_>, successor: &Machine) {
-        let zxid = successor.models().zookeeper.zxid();
-        let used = self.ledger.zxid();
-        report(cluster, ensure(zxid >= used, "restore", || format!("the zxid fell from {used} to {zxid}")));
+        report(cluster, self.ledger.check_successor(&successor.models().zookeeper));
     }
 
     fn unfinished(&mut self, cluster: &mut Cluster<'_>) -> Option<String> {

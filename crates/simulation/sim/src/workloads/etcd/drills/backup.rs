@@ -30,7 +30,7 @@ pub(super) struct Backup {
     original: (Contents, u64),
 }
 
-/// Everything that a restore keeps, even with a bump of the revision.
+/// Everything that a restore keeps. A bump of the revision only raises the versions of the keys.
 #[derive(Debug, PartialEq)]
 struct Contents {
     keys: Vec<KeyValue>,
@@ -95,7 +95,12 @@ impl Backup {
     /// Compares a restored state with the original.
     pub(super) fn compare(&self, restored: &Machine, has_history: bool) -> Result<(), Broken> {
         let (expected, hash) = &self.original;
-        let found = Contents::of(restored)?;
+        let mut found = Contents::of(restored)?;
+        if !has_history {
+            for (kv, original) in found.keys.iter_mut().zip(&expected.keys) {
+                kv.version = kv.version.min(original.version);
+            }
+        }
         if found != *expected {
             return Err(
                 format!("a restored state differs\noriginal: {expected:?}\nrestored: {found:?}").into()
