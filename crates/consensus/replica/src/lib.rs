@@ -79,7 +79,7 @@ pub use integrity::{IntegrityEvent, RepairSource, RepairStatus};
 pub use machine::{DigestTask, PersistError, StateMachine, Stored};
 pub use peer::{PeerMessage, RangeAnswer, RangeReply, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use replica::{
-    Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
+    Bootstrap, Caller, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
     ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvage, Salvaged, StartError,
     bootstrap_alone, bootstrap_together, salvage, skip_member_ids,
 };

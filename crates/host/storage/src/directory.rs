@@ -4,6 +4,7 @@
 //! DIR/LOCK               lock file (flock); holds the process id of the owner
 //! DIR/KEY                private key of this directory; created first, never copied
 //! DIR/IDENTITY           cluster and member, as text; written when the member starts for the first time
+//! DIR/DISPUTED           the directory's public key, and why its cluster must not run; usually absent
 //! DIR/member             a note in the place of etcd's directory, so that etcd cannot start here
 //! DIR/log/00000001.log   segments of the replicated log, preallocated
 //! DIR/log/spare*         removed segments that will be reused
@@ -104,6 +105,9 @@ impl Directory {
                 .and_then(|key| sync_directory(&path).map(|()| key))
                 .map_err(unwritable)?,
         };
+        if let Some(why) = dispute(&path, &key) {
+            return Err(refused(why));
+        }
         keep_etcd_out(&path).map_err(unwritable)?;
         Ok(Directory { path, _lock: lock, key, identity })
     }
@@ -198,6 +202,18 @@ impl Directory {
         self.mark(LogState::Refused)
     }
 
+    /// Records durably that this directory holds a second cluster by mistake. It is then refused with the
+    /// reason `why`, until an operator deletes the file.
+    ///
+    /// # Errors
+    /// Fails if the file DISPUTED cannot be written or synced.
+    pub fn mark_disputed(&self, why: &str) -> io::Result<()> {
+        let mut file = File::create(self.path.join("DISPUTED"))?;
+        file.write_all(format!("{}\n{why}\n", self.key.public()).as_bytes())?;
+        file.sync_all()?;
+        sync_directory(&self.path)
+    }
+
     /// Records durably that the member was removed. It never starts on this directory again.
     ///
     /// # Errors
@@ -279,6 +295,12 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&temporary, path.join("IDENTITY"))?;
     sync_directory(path)
+}
+
+/// Returns the reason in the file DISPUTED. It does not apply to other data that was put in the same place.
+fn dispute(path: &Path, key: &DirectoryKey) -> Option<String> {
+    let text = fs::read_to_string(path.join("DISPUTED")).ok()?;
+    Some(text.strip_prefix(&key.public().to_string())?.trim().to_owned())
 }
 
 const IMPORT: &str = "it contains data of etcd, and was not changed. Save them with `etcdctl snapshot save \

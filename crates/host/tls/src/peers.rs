@@ -22,6 +22,7 @@ pub struct PeerTls(Option<Both>);
 struct Both {
     accepting: PortTls,
     dialling: Reloading<ClientConfig>,
+    authenticates: bool,
 }
 
 impl PeerTls {
@@ -36,6 +37,7 @@ impl PeerTls {
             return Ok(PeerTls(Some(Both {
                 accepting: Reloading::new(files(security), move || accepting(&ours))?,
                 dialling: Reloading::new(files(security), move || dialling(&theirs))?,
+                authenticates: true,
             })));
         }
         let Some(secret) = secret else { return Ok(PeerTls(None)) };
@@ -44,6 +46,7 @@ impl PeerTls {
         Ok(PeerTls(Some(Both {
             accepting: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&ours)?.accepting())?,
             dialling: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&theirs)?.dialling())?,
+            authenticates: true,
         })))
     }
 
@@ -55,12 +58,18 @@ impl PeerTls {
         Ok(PeerTls(Some(Both {
             accepting: Reloading::new(Vec::new(), move || KeyPair::from_seed(&seed)?.accepting(None))?,
             dialling: Reloading::new(Vec::new(), move || KeyPair::from_seed(&seed)?.dialling(None))?,
+            authenticates: false,
         })))
     }
 
     /// True if the connections use TLS.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// True if a member that is dialled must have the secret, or a trusted certificate.
+    pub fn authenticates(&self) -> bool {
+        self.0.as_ref().is_some_and(|both| both.authenticates)
     }
 
     /// Returns the configuration for an incoming connection. Returns `None` without TLS.

@@ -12,6 +12,7 @@ use crate::transport::{
     connection_key, expect, first_frame, printable, put_frame, refuse, send,
 };
 use bytes::Bytes;
+use std::net::IpAddr;
 use std::rc::Rc;
 use synod_protocols::{NodeId, Wire};
 use synod_replica::bootstrap::Applicant;
@@ -55,6 +56,7 @@ pub(crate) async fn dial<S: Service>(
 pub(crate) async fn accept_peers<S: Service>(
     member: &Rc<Runtime<S>>,
     mut stream: Stream,
+    source: IpAddr,
 ) -> Result<Option<Handshake>, Refused> {
     let mut buffer = FrameBuffer::default();
     let (kind, body) = first_frame(&mut stream, &mut buffer).await?;
@@ -74,6 +76,7 @@ pub(crate) async fn accept_peers<S: Service>(
     if let Err(why) = mine.check(&theirs, was_removed || member.knows(theirs.from)) {
         let why = printable(why.as_bytes());
         refuse(&mut stream, &why).await?;
+        member.maybe_stop_as_disputed(&mine, &theirs, source).await;
         return Err(Refused::Reason(why));
     }
     if member.is_blocked(theirs.from) {

@@ -27,6 +27,7 @@
 
 mod admission;
 mod applied;
+mod dispute;
 mod elections;
 mod event_loop;
 mod events;

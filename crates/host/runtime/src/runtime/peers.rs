@@ -243,7 +243,7 @@ impl<S: Service> Runtime<S> {
         let handshake = async {
             tune(&stream, self.settings.peer_timeout())?;
             let stream = accept(self.settings.peer_tls(), stream).await?;
-            introduction::accept_peers(&self, stream).await
+            introduction::accept_peers(&self, stream, from).await
         };
         let result = tokio::select! {
             result = within(self.settings.handshake_timeout(), handshake) => result,

@@ -299,11 +299,15 @@ impl Hello {
 }
 
 impl Hello {
+    /// Returns the sender's record of a member.
+    pub(crate) fn record(&self, member: NodeId) -> Option<&MemberRecord> {
+        self.members.iter().find(|(id, _)| *id == member).map(|(_, record)| record)
+    }
+
     /// Checks if the sender's cluster has a member with the peer address `address`. If so, returns a message
     /// that tells the operator of a blank data directory at this address what to do.
     pub(crate) fn claims(&self, address: &str) -> Option<String> {
-        let (_, record) =
-            self.members.iter().find(|(id, record)| *id == self.to && record.peers == address)?;
+        let record = self.record(self.to).filter(|record| record.peers == address)?;
         let Hello { name, cluster, cluster_name, .. } = self;
         Some(format!(
             "{name}, a member of the cluster {cluster_name:?} [{cluster:x}], expects its member {} at this \

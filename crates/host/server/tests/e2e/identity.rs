@@ -3,7 +3,9 @@
 use crate::client::page;
 use crate::common::*;
 use std::fs;
-use std::path::Path;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Config, Error, Start, new_token};
 
@@ -242,10 +244,11 @@ fn a_cluster_is_bootstrapped_only_by_all_of_its_members() {
     assert_eq!(get_surely(&cluster.endpoint(0), "a"), None, "it is a new cluster");
 }
 
-#[test]
-fn a_founder_without_its_disk_bootstraps_no_second_cluster() {
+/// Starts a cluster that n1 has bootstrapped alone, and that n2 has joined. The command line of n1 never
+/// changes.
+fn grown(change_config: impl Fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::stopped(2);
-    // n1 bootstraps the cluster alone. Its command line never changes.
+    cluster.configs.iter_mut().for_each(change_config);
     cluster.configs[0].members.truncate(1);
     cluster.up(0);
     until("it is ready", || page(&cluster.endpoint(0), "/readyz").filter(|(code, _)| *code == 200));
@@ -260,6 +263,69 @@ fn a_founder_without_its_disk_bootstraps_no_second_cluster() {
     cluster.configs[1].token = Some(token);
     cluster.up(1);
     put_surely(&cluster.endpoint(1), "a", "1");
+    cluster
+}
+
+/// Stops both members of a [`grown`] cluster, and starts n1 without its directory. Returns where that is.
+fn boot_first_without_volume(cluster: &mut Cluster) -> PathBuf {
+    (0..2).for_each(|i| cluster.down(i));
+    let volume = cluster.directory.path().join("volume");
+    fs::rename(&cluster.configs[0].data_dir, &volume).expect("moved");
+    cluster.up(0);
+    put_surely(&cluster.endpoint(0), "a", "second");
+    volume
+}
+
+#[test]
+fn a_second_cluster_stops_for_good_when_a_former_peer_calls() {
+    let secret = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&secret, "0123456789abcdef".repeat(4)).expect("written");
+    for secret in [None, Some(secret.path().to_owned())] {
+        let mut cluster = grown(|config| config.peer_secret_file.clone_from(&secret));
+        let volume = boot_first_without_volume(&mut cluster);
+        cluster.up(1);
+        let server = cluster.servers[0].take().expect("it was started");
+        until("it stops", || (!server.is_running()).then_some(()));
+        let message = server.wait().expect_err("it must not go on").to_string();
+        assert!(message.contains("run `synod member replace n1`"), "{message}");
+
+        cluster.down(1);
+        assert!(refused(&mut cluster, 0).to_string().contains("DISPUTED"));
+        let data = cluster.configs[0].data_dir.clone();
+        fs::remove_file(data.join("DISPUTED")).expect("removed");
+        cluster.up(0);
+        assert_eq!(get_surely(&cluster.endpoint(0), "a"), Some("second".into()));
+
+        cluster.down(0);
+        fs::remove_dir_all(&data).and_then(|()| fs::rename(volume, data)).expect("moved");
+        (0..2).for_each(|i| cluster.up(i));
+        assert_eq!(get_surely(&cluster.endpoint(0), "a"), Some("1".into()));
+    }
+}
+
+#[test]
+fn a_recorded_call_of_a_former_peer_stops_nobody() {
+    let mut cluster = grown(|_| ());
+    let address = cluster.configs[0].peer_address().to_owned();
+    cluster.down(0);
+    let listener = TcpListener::bind(&address).expect("the port is free");
+    let mut call = vec![0; 1 << 16];
+    let bytes = listener.accept().and_then(|(mut peer, _)| peer.read(&mut call)).expect("n2 calls");
+    drop(listener);
+    cluster.up(0);
+    boot_first_without_volume(&mut cluster);
+
+    let mut stranger = TcpStream::connect(&address).expect("it listens");
+    let mut refusal = Vec::new();
+    stranger.write_all(&call[..bytes]).and_then(|()| stranger.read_to_end(&mut refusal)).expect("closed");
+    assert!(String::from_utf8_lossy(&refusal).contains("n2 belongs to the cluster"));
+    assert!(!cluster.configs[0].data_dir.join("DISPUTED").exists());
+    put_surely(&cluster.endpoint(0), "a", "third");
+}
+
+#[test]
+fn a_founder_without_its_disk_bootstraps_no_second_cluster() {
+    let mut cluster = grown(|_| ());
     cluster.down(0);
     fs::remove_dir_all(&cluster.configs[0].data_dir).expect("removed");
     let message = refused(&mut cluster, 0).to_string();

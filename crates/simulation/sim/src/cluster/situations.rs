@@ -52,6 +52,7 @@ situations! {
         RESTORED_AFTER_COMPACTION = "compacted history was restored",
         RECOVERED_WITH_LOSS = "recovered cluster lacked committed entries",
         RECOVERED_UNCOMMITTED = "recovery applied entries beyond the commit index",
+        SECOND_CLUSTER_STOPPED = "former peer stopped a member that had booted on a blank disk",
     }
     /// Situations of members in a cluster of several groups.
     IN_GROUPS {

@@ -13,9 +13,12 @@
 //! - It repeats no id of a saga or a transaction. A recovered one repeats no log index, member id or secret.
 //! - It repeats no revision, version or fencing token of any API, and old revisions count as compacted.
 //!
+//! Another drill boots a member [without its volume](blank_boot).
+//!
 //! Most drills use the defaults. The others add a number, or keep the revisions and skip that last check.
 
 mod backup;
+mod blank_boot;
 mod spare;
 
 use super::Alarm;
@@ -84,7 +87,7 @@ impl Etcd {
         }
     }
 
-    /// Runs the next drill. Backups, recoveries and restores take turns.
+    /// Runs the next drill. Backups, recoveries and restores take turns. A blank boot follows each backup.
     pub(super) fn on_drill(&mut self, cluster: &mut Cluster<'_>) {
         self.schedule_drill(cluster);
         self.drills.count += 1;
@@ -97,7 +100,10 @@ impl Etcd {
         };
         let skip = Skip { clock: CLOCK_ORIGIN + Duration::from_nanos(cluster.run.now), bump };
         let (promise, result) = match self.drills.count % 3 {
-            1 => return self.request_backup(cluster, index),
+            1 => {
+                self.request_backup(cluster, index);
+                ("bootstrap", blank_boot::run(cluster, index, &mut rng))
+            }
             2 => ("recovery", self.recover_copy(cluster, index, skip, &mut rng)),
             _ => ("restore", self.restore_backup(cluster, skip, &mut rng)),
         };
@@ -224,8 +230,9 @@ impl Etcd {
             return Err("the state of a new cluster does not match its running checksum".into());
         }
         let mut member = Node::new(cluster.protocol, cluster.run.script, 0);
-        (member.identity, member.map) = (Some(identity), map);
+        (member.identity, member.map) = (Some(identity.clone()), map);
         let mut spare = Spare::start(member, cluster.run.script)?;
+        blank_boot::check_successor(cluster, &spare, &identity)?;
         let revision = spare.put()?;
         let ids = Ids::of(spare.replica().machine())?;
         let used = self.drills.used;
