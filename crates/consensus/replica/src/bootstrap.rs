@@ -20,8 +20,8 @@
 //!
 //! Assume that a majority adopted a charter, which every acknowledged write needs, and that a new charter is
 //! drawn later. Its founder got "blank" from every other directory after it had created its own key. So all
-//! directories that had adopted the first charter were lost. Only `start = "existing"` can then reveal that the
-//! first cluster existed, or a member that joined it later: see
+//! directories that had adopted the first charter were lost. Only `start = "existing"` can then reveal that
+//! the first cluster existed, or a member that joined it later: see
 //! [`Replica::is_disputed_by`](crate::Replica::is_disputed_by).
 //!
 //! A directory may still adopt a late copy of the first charter after it has answered "blank". But two

@@ -15,8 +15,8 @@
 //!
 //! To change a format:
 //!
-//! 1. Increase [`Versions::SUPPORTED`]`.newest` if a release has that version already, and describe the change
-//!    in `docs/internals/formats.md`.
+//! 1. Increase [`Versions::SUPPORTED`]`.newest` if a release has that version already, and describe the
+//!    change in `docs/internals/formats.md`.
 //! 2. Let the data model require that version for a new command or field. Never change the requirement for
 //!    bytes that an earlier release could propose.
 //! 3. Make all other changes depend on the cluster's version: the effect of an old command

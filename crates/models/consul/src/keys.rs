@@ -31,7 +31,8 @@ wire_format!(struct Stored { value, flags, lock_index, session });
 
 type Record = Indexed<Stored>;
 
-/// Adds to the lock indexes of some keys, see [`Consul::skip_lock_indexes`](crate::Consul::skip_lock_indexes).
+/// Adds to the lock indexes of some keys, see
+/// [`Consul::skip_lock_indexes`](crate::Consul::skip_lock_indexes).
 pub(crate) fn skip_lock_indexes(
     table: &mut Table,
     from: &[u8],

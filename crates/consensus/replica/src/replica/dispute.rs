@@ -1,8 +1,8 @@
 //! Detection of a second cluster that a member has bootstrapped because its data directory was missing.
 //!
 //! A blank directory asks only the members that its configuration names, see [`bootstrap`](crate::bootstrap).
-//! If those are all founders of a cluster that has grown since, they bootstrap an empty cluster, unless a later
-//! member calls them at that moment. Such a call is just as much evidence when it comes later.
+//! If those are all founders of a cluster that has grown since, they bootstrap an empty cluster, unless a
+//! later member calls them at that moment. Such a call is just as much evidence when it comes later.
 //!
 //! The blank directory has no key with which to recognise its former peers. So the host must check that the
 //! caller is entitled to be a peer at all, and that its statements are current.

@@ -82,9 +82,9 @@ impl<S: Service> Runtime<S> {
         let name = &self.settings.name;
         let why = format!(
             "it was empty when {name} bootstrapped a cluster in it, but {peer} knows {name} at this address \
-             as a member of another cluster [{cluster:x}]. Probably its volume was missing. Start {name} with \
-             its original directory. If that is lost, run `{replace}` at {peer}, then the command that it \
-             prints. Writes to the second cluster are only in this directory. To keep the second cluster \
+             as a member of another cluster [{cluster:x}]. Probably its volume was missing. Start {name} \
+             with its original directory. If that is lost, run `{replace}` at {peer}, then the command that \
+             it prints. Writes to the second cluster are only in this directory. To keep the second cluster \
              instead, stop all members of the other one for good, and delete the file DISPUTED",
             peer = printable(theirs.name.as_bytes()),
             cluster = theirs.cluster,

@@ -1,8 +1,9 @@
 //! The counters of a tree that continues without the end of its history, after a restore or a recovery.
 //!
 //! Clients see only 32 bits of a node's versions and of its sequence numbers, so these cannot follow the
-//! clock as the zxid does. They skip a share of the numbers that they have left. That share grows with the age
-//! of the data, because more history may be lost, and so that a later restore of the same data skips more.
+//! clock as the zxid does. They skip a share of the numbers that they have left. That share grows with the
+//! age of the data, because more history may be lost, and so that a later restore of the same data skips
+//! more.
 
 use super::Tree;
 use super::layout::{self, Kind, Record};
