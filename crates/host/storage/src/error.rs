@@ -34,8 +34,8 @@ pub enum DirectoryError {
     },
     /// The data directory has a format that this version cannot read.
     #[error("the data directory {} has format {found}, but this version of Synod reads format {read}. Start \
-        the version that wrote it, or replace the member: run `synod member replace NAME`, then the command \
-        that it prints", path.display())]
+        the version that wrote it. If that is an earlier one, save a snapshot with it, and restore that with \
+        this version: see `synod snapshot --help`", path.display())]
     Format {
         /// The data directory.
         path: PathBuf,

@@ -8,7 +8,7 @@ use super::bolt::Database;
 use super::draft::skip;
 use super::etcd::{compacted, import_into};
 use super::etcd_wal::RestoredCluster;
-use super::format::{BUCKET, EXPORT_BUCKET, Header, KEYSPACES_BUCKET, OwnParts, damaged};
+use super::format::{BUCKET, EXPORT_BUCKET, Header, KEYSPACES_BUCKET, OwnParts, another_version};
 use super::new_cluster::NewDirectory;
 use super::restore;
 use crate::config::Config;
@@ -118,7 +118,7 @@ fn bootstrap(config: &Config, digest: Digits) -> Result<(NewDirectory, Duration)
 
 /// Reads the whole database. Error messages begin with a verb: their subject is the file.
 fn summarize(input: &File, bytes: u64, cluster: u64) -> Result<Contents, String> {
-    let broken = |why: String| damaged(&why);
+    let broken = |why: String| another_version(&why);
     let mut database = Database::open(input, bytes).map_err(broken)?;
     let compacted = compacted(&mut database.bucket(b"meta").map_err(broken)?).map_err(broken)?;
     let compacted = compacted.unwrap_or_default().unsigned_abs();

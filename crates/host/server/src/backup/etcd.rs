@@ -15,7 +15,7 @@
 
 use super::bolt::{Database, Pairs};
 use super::draft::{open_map, skip};
-use super::format::damaged;
+use super::format::another_version;
 use super::new_cluster::{Founders, NewDirectory};
 use bytes::Buf;
 use prost::Message;
@@ -106,7 +106,7 @@ pub fn restore_etcd_snapshot(
     let users = auth.users().len();
     let roles = auth.roles().len();
     let is_auth_enabled = auth.is_enabled();
-    let old_members = member_names(&input, bytes).map_err(|why| bad(damaged(&why)))?;
+    let old_members = member_names(&input, bytes).map_err(|why| bad(another_version(&why)))?;
     let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
     let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), skip(bump)?)
         .map_err(|error| new.failed(error.to_string()))?;
@@ -193,7 +193,7 @@ pub(super) fn verify(file: &mut File) -> Result<(u64, Digits), String> {
     let found: [u8; HASH_BYTES as usize] = hash.finalize().into();
     match found == expected {
         true => Ok((length - HASH_BYTES, Digits(found))),
-        false => Err(damaged("its contents do not match its SHA-256 hash")),
+        false => Err("is damaged (its contents do not match its SHA-256 hash): use another copy".to_owned()),
     }
 }
 
@@ -205,7 +205,7 @@ fn import<F: Read + Seek>(
     bump_max: i64,
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
-    let file = |why: String| ImportError::File(damaged(&why));
+    let file = |why: String| ImportError::File(another_version(&why));
     let mut database = Database::open(database, bytes).map_err(file)?;
     let compacted = compacted(&mut database.bucket(b"meta").map_err(file)?).map_err(file)?;
     import_leases(&mut database.bucket(b"lease").map_err(file)?, store)?;
@@ -262,7 +262,7 @@ fn import_leases<F: Read + Seek>(
     pairs: &mut Pairs<'_, F>,
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
-    let file = |why: &str| ImportError::File(damaged(why));
+    let file = |why: &str| ImportError::File(another_version(why));
     while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {
         let Lease { id, ttl } = Lease::decode(pair.value).map_err(|error| file(&error.to_string()))?;
         store.apply(&Command::LeaseGrant(LeaseGrantRequest { id, ttl })).map_err(stored)?;
@@ -275,7 +275,7 @@ fn import_keys<F: Read + Seek>(
     bump_max: i64,
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
-    let file = |why: &str| ImportError::File(damaged(why));
+    let file = |why: &str| ImportError::File(another_version(why));
     let mut last = None;
     let mut uncommitted = 0;
     while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {

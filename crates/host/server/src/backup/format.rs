@@ -70,7 +70,7 @@ impl Header {
 
     /// Error messages begin with a verb: their subject is the file.
     fn decode(bytes: Bytes) -> Result<Header, String> {
-        let malformed = |error: DecodeError| damaged(&error.to_string());
+        let malformed = |error: DecodeError| another_version(&error.to_string());
         let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
         let mut input = Reader::new(bytes);
         let version = input.byte("the version of the format").map_err(malformed)?;
@@ -85,7 +85,8 @@ impl Header {
         Versions::SUPPORTED.check(&metadata).map_err(|why| format!("is of a newer cluster: {why}"))?;
         let metadata = Metadata::decode(metadata).map_err(malformed)?;
         let header = Header {
-            charter: charter.ok_or_else(|| damaged("the description of the cluster cannot be read"))?,
+            charter: charter
+                .ok_or_else(|| another_version("the description of the cluster cannot be read"))?,
             metadata,
             revision: input.varint("the revision").map_err(malformed)?,
             keys: input.varint("the number of keys").map_err(malformed)?,
@@ -100,9 +101,13 @@ impl Header {
     }
 }
 
-/// Describes damage of a backup. The subject of the sentence is the file.
-pub(super) fn damaged(why: &str) -> String {
-    format!("is damaged ({why}): use another copy")
+/// Describes contents that cannot be read although they match their hash, so that another copy would not
+/// help. The subject of the sentence is the file.
+pub(super) fn another_version(why: &str) -> String {
+    format!(
+        "matches its hash, but has contents that this version cannot read ({why}). Probably another version \
+         has written it: keep it, and use that version or a later one"
+    )
 }
 
 /// The parts of the state in the bucket.
@@ -115,12 +120,12 @@ pub(super) struct OwnParts<'a, F> {
 impl<F: Read + Seek> OwnParts<'_, F> {
     /// Reads the header. Error messages begin with a verb: their subject is the file.
     pub(super) fn open(database: &mut Database<F>) -> Result<(Header, OwnParts<'_, F>), String> {
-        let mut parts = database.bucket(BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
-        match parts.next_pair().map_err(|why| damaged(&why))? {
+        let mut parts = database.bucket(BUCKET.as_bytes()).map_err(|why| another_version(&why))?;
+        match parts.next_pair().map_err(|why| another_version(&why))? {
             Some(pair) if pair.key == HEADER => {
                 Ok((Header::decode(pair.value)?, OwnParts { parts, last: None }))
             }
-            Some(_) => Err(damaged("it has no header")),
+            Some(_) => Err(another_version("it has no header")),
             None => Err(OF_ETCD.to_owned()),
         }
     }
@@ -128,15 +133,17 @@ impl<F: Read + Seek> OwnParts<'_, F> {
     /// Opens the values of all groups. A cluster of one group has none.
     pub(super) fn export(database: &mut Database<F>) -> Result<OwnParts<'_, F>, String> {
         Ok(OwnParts {
-            parts: database.bucket(EXPORT_BUCKET.as_bytes()).map_err(|why| damaged(&why))?,
+            parts: database.bucket(EXPORT_BUCKET.as_bytes()).map_err(|why| another_version(&why))?,
             last: None,
         })
     }
 
     /// Reads the pairs of the next part. Returns `None` after the last one.
     pub(super) fn next_part(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, String> {
-        let Some(part) = self.parts.next_pair().map_err(|why| damaged(&why))? else { return Ok(None) };
-        let pairs = read_pairs(part.value, self.last.take()).map_err(|why| damaged(&why.0))?;
+        let Some(part) = self.parts.next_pair().map_err(|why| another_version(&why))? else {
+            return Ok(None);
+        };
+        let pairs = read_pairs(part.value, self.last.take()).map_err(|why| another_version(&why.0))?;
         self.last = pairs.last().map(|(key, _)| key.clone());
         Ok(Some(pairs))
     }
@@ -147,15 +154,16 @@ impl<F: Read + Seek> OwnParts<'_, F> {
 pub(super) fn read_keyspaces<F: Read + Seek>(
     database: &mut Database<F>,
 ) -> Result<LiteMap<KeyspaceId, Contents>, String> {
-    let mut parts = database.bucket(KEYSPACES_BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
+    let mut parts = database.bucket(KEYSPACES_BUCKET.as_bytes()).map_err(|why| another_version(&why))?;
     let mut encoded: LiteMap<KeyspaceId, Vec<u8>> = LiteMap::new();
-    while let Some(part) = parts.next_pair().map_err(|why| damaged(&why))? {
-        let id = part.key.first_chunk().ok_or_else(|| damaged("a part of a keyspace has no id"))?;
+    while let Some(part) = parts.next_pair().map_err(|why| another_version(&why))? {
+        let id = part.key.first_chunk().ok_or_else(|| another_version("a part of a keyspace has no id"))?;
         encoded.entry(KeyspaceId(u64::from_be_bytes(*id))).or_default().extend_from_slice(&part.value);
     }
     let mut keyspaces = LiteMap::new();
     for (id, bytes) in encoded {
-        keyspaces.insert(id, Contents::from_bytes(bytes.into()).map_err(|why| damaged(&why.to_string()))?);
+        keyspaces
+            .insert(id, Contents::from_bytes(bytes.into()).map_err(|why| another_version(&why.to_string()))?);
     }
     Ok(keyspaces)
 }

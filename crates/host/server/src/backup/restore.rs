@@ -3,7 +3,7 @@
 use super::bolt::Database;
 use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
-use super::format::{Header, OF_ETCD, OwnParts, damaged, read_keyspaces};
+use super::format::{Header, OF_ETCD, OwnParts, another_version, read_keyspaces};
 use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
 use std::path::Path;
@@ -19,7 +19,7 @@ use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::parent;
 use synod_service::Machine;
-use synod_service::backup::{self, BootstrapError, RevisionBump, Skip};
+use synod_service::backup::{self, BootstrapError, ConversionError, RevisionBump, Skip};
 use tempfile::TempDir;
 
 /// Beginning of the name of a trial restore's temporary directory.
@@ -47,7 +47,7 @@ pub struct SnapshotInfo {
     pub version: String,
     /// True if the member had no quorum, so that acknowledged writes may be missing.
     pub is_stale: bool,
-    /// The parts that a partial backup lacks, one sentence each. Empty for a complete one.
+    /// The parts that the backup lacks or may lack, one sentence each. Empty for a complete one.
     pub missing: Vec<String>,
     /// Length of the file in bytes.
     pub bytes: u64,
@@ -150,13 +150,13 @@ pub(super) fn build(
     let revision = store.revision().0.unsigned_abs();
     let keys = store.key_count();
     if (revision, keys) != (header.revision, header.keys) {
-        return Err(bad(damaged(&format!(
+        return Err(bad(another_version(&format!(
             "it has revision {revision} with {keys} keys, but its header says revision {} with {} keys",
             header.revision, header.keys
         ))));
     }
     let mut map = store.into_map();
-    let mut database = Database::open(input, bytes).map_err(|why| bad(damaged(&why)))?;
+    let mut database = Database::open(input, bytes).map_err(|why| bad(another_version(&why)))?;
     let mut copy = |mut parts: OwnParts<'_, _>| {
         while let Some(pairs) = parts.next_part().map_err(bad)? {
             let mut writes = WriteBatch::default();
@@ -167,12 +167,19 @@ pub(super) fn build(
     };
     copy(OwnParts::open(&mut database).map_err(bad)?.1)?;
     copy(OwnParts::export(&mut database).map_err(bad)?)?;
+    backup::maybe_convert(&mut map, &header.metadata).map_err(|error| match error {
+        ConversionError::Unknown(why) => bad(another_version(&why.to_string())),
+        ConversionError::Map(why) => new.failed(why.to_string()),
+    })?;
 
     let failed = |error: BootstrapError| match error {
-        BootstrapError::State(ModelError::Corrupt { .. })
-        | BootstrapError::Processes(
-            OfflineError::Unreadable(_) | OfflineError::State(ModelError::Corrupt { .. }),
-        ) => bad(damaged(&error.to_string())),
+        BootstrapError::State(ModelError::Corrupt { table, what })
+        | BootstrapError::Processes(OfflineError::State(ModelError::Corrupt { table, what })) => {
+            bad(another_version(&format!("{table}: {what}")))
+        }
+        BootstrapError::Processes(OfflineError::Unreadable(_)) => {
+            bad(another_version("a record of a transaction or a saga cannot be read"))
+        }
         _ => new.failed(error.to_string()),
     };
     let mut machine = Machine::open(map).map_err(|error| failed(error.into()))?;
@@ -185,7 +192,7 @@ pub(super) fn build(
     let mut highest = NodeId(0);
     let mut weak = Vec::new();
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
-        let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));
+        let missing = || bad(another_version(&format!("it lacks the keyspace {}", space.name)));
         let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
         highest = highest.max(contents.highest);
         weak.push((space.clone(), contents));
@@ -227,7 +234,7 @@ impl Snapshot {
         let bad = |why: String| bad(file, why);
         let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
         let (bytes, hash) = verify(&mut input).map_err(bad)?;
-        let mut database = Database::open(&input, bytes).map_err(|why| bad(damaged(&why)))?;
+        let mut database = Database::open(&input, bytes).map_err(|why| bad(another_version(&why)))?;
         // If etcd was restored from Synod, its own snapshots have an outdated copy of Synod's buckets.
         if database.transaction > 1 {
             return Err(bad(OF_ETCD.to_owned()));

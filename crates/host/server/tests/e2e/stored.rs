@@ -8,6 +8,8 @@
 //! | `log-only` | the same without a state, so that all commands are applied again, and a backup |
 //! | `groups` | the data directories of two groups, and their backup |
 //!
+//! `3874351b` has only the backups of that commit, which a restore converts.
+//!
 //! This command writes the samples of the newest version, and puts their digest into `stored/DIGESTS`. It
 //! never rewrites those of a released version. If they can no longer be read, neither can the data of its
 //! users.
@@ -219,6 +221,36 @@ fn the_samples_of_every_release_are_unchanged_and_readable() {
     }
     let (cluster, _) = restored("raft", &fuzzer_seed);
     assert_eq!(get_surely(&cluster.endpoint(0), "b"), Some("1".into()));
+}
+
+#[test]
+fn the_backups_of_an_earlier_format_are_converted() {
+    let samples = stored().join("3874351b");
+    read_backup(&samples.join("log-only"));
+
+    let (cluster, _) = restored("raft", &samples.join("groups").join(BACKUP));
+    let endpoint = cluster.endpoint(0);
+    assert_eq!(balances(&endpoint), [-1, 1]);
+    commit(&endpoint, &transfer());
+    assert_eq!(balances(&endpoint), [-2, 2]);
+    let put = crate::client::ask(&endpoint, "PUT", "/v1/keyspaces/default/keys/a", &[], r#"{"value":"1"}"#);
+    assert_eq!(put.status, 200, "{put:?}");
+}
+
+#[test]
+fn unknown_contents_are_reported_as_another_version() {
+    let mut bytes = fs::read(stored().join("0.1/log-only").join(BACKUP)).expect("a file");
+    bytes.truncate(bytes.len() - 32);
+    // The byte after the name of a keyspace is its model.
+    let name = b"\x05notes\x01";
+    let at = bytes.windows(name.len()).position(|part| part == name).expect("it is there");
+    bytes[at + name.len() - 1] = 9;
+    bytes.extend(Sha256::digest(&bytes));
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, bytes).expect("written");
+
+    let why = verify_snapshot(file.path()).expect_err("the model is unknown").to_string();
+    assert!(why.contains("another version") && !why.contains("damaged"), "{why}");
 }
 
 #[test]

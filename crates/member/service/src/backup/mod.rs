@@ -2,14 +2,17 @@
 //!
 //! - [`Changes`], [`LargeValues`] and [`OtherPairs`] select the contents of a backup.
 //! - [`restore`] and [`restore_etcd`] bootstrap a new cluster from such contents.
+//! - [`maybe_convert`] first brings the contents of an earlier format up to date.
 //! - [`recover`] bootstraps one from a member's state and log, after the majority was lost.
 //!
 //! Both kinds of cluster lack the end of their history. [`Skip`] keeps them from repeating its ids.
 
 mod bootstrap;
+mod conversion;
 mod export;
 mod lost_history;
 
 pub use bootstrap::{BootstrapError, FIRST_MEMBER, NewCluster, Omitted, recover, restore, restore_etcd};
+pub use conversion::{ConversionError, maybe_convert};
 pub use export::{Changes, ExportError, LargeValues, OtherPairs, ReadPart};
 pub use lost_history::{InvalidBump, RevisionBump, Skip};

@@ -421,7 +421,7 @@ impl Keyspaces {
             && let Some(space) = self.registry.keyspace(name)
         {
             let id = space.id;
-            if id == KeyspaceId::DEFAULT {
+            if id == KeyspaceId::DEFAULT && name == DEFAULT_NAME {
                 return Ok(Err(Refusal::Permanent));
             }
             if let Some(refusal) = self.prepare_drop(space.clone(), *force)? {
