@@ -27,8 +27,9 @@ Examples:
   synod member remove n4
 
 The cluster refuses a change that would leave too few reachable voters. Without
---force, it also refuses to lose data of causal or eventual keyspaces. After the
-loss of a disk, a machine or the quorum, see docs/how-to/members.md.";
+--force, it also refuses if causal or eventual keyspaces may lose data, as they
+may with any member that is down. After the loss of a disk, a machine or the
+quorum, see docs/how-to/members.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -93,7 +94,7 @@ pub struct MemberName {
 pub struct MemberRemoval {
     /// Name or id of the member, as in `synod member list`
     pub name: String,
-    /// Proceed even if this loses the last copy of data in causal or eventual keyspaces
+    /// Proceed even if this may lose the last copy of data in causal or eventual keyspaces
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -6,6 +6,7 @@
 //! | `synod` | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
 //! | `synod_keyspaces` | id:8 and number:8 | a part of the [`Contents`] of a causal or eventual keyspace |
 //! | `synod_ranges` | number:8 | with several groups: pairs with the receipts and values of all ranges |
+//! | `synod_unreported` | name of a member | nothing: its last writes to those keyspaces may be missing |
 //!
 //! They contain everything for which etcd's buckets have no place.
 
@@ -18,7 +19,7 @@ use synod_protocols::weak::Contents;
 use synod_protocols::wire::{put_bytes, put_varint};
 use synod_protocols::{DecodeError, Reader, Wire};
 use synod_replica::Versions;
-use synod_replica::identity::Charter;
+use synod_replica::identity::{Charter, is_name};
 use synod_replica::map::read_pairs;
 use synod_replica::metadata::Metadata;
 
@@ -28,6 +29,8 @@ pub(super) const BUCKET: &str = "synod";
 pub(super) const KEYSPACES_BUCKET: &str = "synod_keyspaces";
 /// Name of the bucket for the values of all groups.
 pub(super) const EXPORT_BUCKET: &str = "synod_ranges";
+/// Name of the bucket for the members that did not report their causal and eventual keyspaces.
+pub(super) const UNREPORTED_BUCKET: &str = "synod_unreported";
 
 /// Key of the header.
 pub(super) const HEADER: &[u8] = b"header";
@@ -166,6 +169,18 @@ pub(super) fn read_keyspaces<F: Read + Seek>(
             .insert(id, Contents::from_bytes(bytes.into()).map_err(|why| another_version(&why.to_string()))?);
     }
     Ok(keyspaces)
+}
+
+/// Reads the names of the members whose last writes to causal and eventual keyspaces may be missing. Error
+/// messages begin with a verb: their subject is the file.
+pub(super) fn read_unreported<F: Read + Seek>(database: &mut Database<F>) -> Result<Vec<String>, String> {
+    let mut pairs = database.bucket(UNREPORTED_BUCKET.as_bytes()).map_err(|why| another_version(&why))?;
+    let mut names = Vec::new();
+    while let Some(pair) = pairs.next_pair().map_err(|why| another_version(&why))? {
+        let name = str::from_utf8(&pair.key).ok().filter(|name| is_name(name));
+        names.push(name.ok_or_else(|| another_version("the name of a member is invalid"))?.to_owned());
+    }
+    Ok(names)
 }
 
 /// True if these bytes are a database with a valid bucket of Synod. They are a snapshot without its hash.

@@ -3,7 +3,7 @@
 use super::bolt::Database;
 use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
-use super::format::{Header, OF_ETCD, OwnParts, another_version, read_keyspaces};
+use super::format::{Header, OF_ETCD, OwnParts, another_version, read_keyspaces, read_unreported};
 use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
 use std::path::Path;
@@ -187,7 +187,13 @@ pub(super) fn build(
         return Err(bad(OF_ETCD.to_owned()));
     }
     let gaps = machine.keyspaces().backup_gaps().map_err(|error| failed(error.into()))?;
-    let missing = gaps.map(|gaps| describe_gaps(&gaps, machine.registry())).unwrap_or_default();
+    let mut missing = gaps.map(|gaps| describe_gaps(&gaps, machine.registry())).unwrap_or_default();
+    missing.extend(read_unreported(&mut database).map_err(bad)?.iter().map(|name| {
+        format!(
+            "It may lack writes to causal or eventual keyspaces that only {name} has, because that member \
+             did not report its data."
+        )
+    }));
     let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
     let mut highest = NodeId(0);
     let mut weak = Vec::new();

@@ -6,7 +6,7 @@
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
-use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
+use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART, UNREPORTED_BUCKET};
 use super::scratch::ScratchFile;
 use super::sorter::Sorter;
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) auth: Auth,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
     pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
+    /// Names of the members that may have further writes to those keyspaces.
+    pub(crate) unreported: std::collections::BTreeSet<String>,
     /// Parts of the export, in a cluster with several groups.
     pub(crate) export: std::cell::RefCell<Option<tokio::sync::mpsc::Receiver<Vec<u8>>>>,
 }
@@ -120,6 +122,11 @@ pub(crate) fn write(
             check.count(part.len())?;
             bucket.put(number.to_be_bytes().to_vec(), part)?;
         }
+        bucket.end()?;
+    }
+    if !context.unreported.is_empty() {
+        let mut bucket = writer.bucket(UNREPORTED_BUCKET);
+        context.unreported.iter().try_for_each(|name| bucket.put(name.clone().into_bytes(), Vec::new()))?;
         bucket.end()?;
     }
     writer.finish()

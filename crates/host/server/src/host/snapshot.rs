@@ -11,18 +11,20 @@ use crate::net::grpc::Disconnected;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
 use synod_etcd::service::Response as Message;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::GroupId;
 use synod_keyspaces::weak::host::{Incomplete, Survey};
+use synod_replica::bootstrap::record_of;
 use synod_replica::disk_space::Reserve;
+use synod_replica::identity::Admission;
 use synod_runtime::os::clock;
 use synod_service::member::Limit;
 use synod_service::member::etcd::{MINOR_VERSION, Response};
@@ -173,9 +175,10 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         Limit::Snapshots.refusal(Code::ResourceExhausted, text)
     };
     let place = Place::take(places).ok_or_else(busy)?;
+    let mut unreported = BTreeSet::new();
     if !is_stale {
         exporter.catch_up().await?;
-        catch_up_weak(member).await.map_err(incomplete)?;
+        unreported = catch_up_weak(member).await.map_err(incomplete)?;
         exporter.await_fenced().await?;
     } else if member.state().keyspaces().division().is_some() {
         let text = "a backup of several groups needs a quorum: see `synod recover --help`";
@@ -212,20 +215,24 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         leases: store.leases().clone(),
         auth: store.auth().clone(),
         keyspaces,
+        unreported,
         export: RefCell::default(),
     };
     let estimate = state.files().stored_bytes();
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 
-async fn catch_up_weak(member: &Runtime) -> Result<(), Incomplete> {
+async fn catch_up_weak(member: &Runtime) -> Result<BTreeSet<String>, Incomplete> {
     let mut survey = Survey::new(clock::now());
-    loop {
-        if let Poll::Ready(result) = super::weak(member).poll_catch_up(clock::now(), &mut survey) {
-            return result;
-        }
+    while super::weak(member).poll_catch_up(clock::now(), &mut survey)?.is_pending() {
         sleep(Survey::PAUSE).await;
     }
+
+    let members = member.members();
+    let unreported = members.iter().filter(|it| super::weak(member).unreported_by(&survey, it.id).is_some());
+    let records = unreported.filter_map(|it| record_of(&member.config.identity().charter, it));
+    let started = records.filter(|record| matches!(record.admission, Admission::Key(_)));
+    Ok(started.map(|record| record.name).collect())
 }
 
 /// The client of `synod` tries another member then.

@@ -10,7 +10,7 @@
 //!
 //! A quorum of the log says nothing about these keyspaces: a new member votes before it has their data, and a
 //! write is acknowledged by one member. So a removal needs other complete replicas that have everything that
-//! the leaving member is known to have ([`keepers`]).
+//! the leaving member is known to have ([`keepers`]). It also needs a current report of the leaving member.
 
 use litemap::LiteMap;
 use synod_protocols::log::{MemberIds, Ticket};

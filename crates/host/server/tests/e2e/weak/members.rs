@@ -162,6 +162,27 @@ fn a_member_is_not_removed_while_only_it_has_an_update() {
 }
 
 #[test]
+fn a_stopped_member_may_have_writes_so_a_backup_names_it_and_its_removal_is_refused() {
+    let mut cluster = Cluster::start(3);
+    cluster.fill();
+    (0..2).for_each(|i| cluster.down(i));
+    cluster.api(2).put("causal", "alone", "v", &mut Session::default()).expect("taken");
+    cluster.down(2);
+    (0..2).for_each(|i| cluster.up(i));
+
+    cluster.expect_refusal(0, 3, "n3 does not report its replica of the keyspace");
+    let file = cluster.directory.path().join("a.snapshot");
+    save(&cluster.endpoint(0), &file);
+    let missing = synod_server::verify_snapshot(&file).expect("it is intact").missing;
+    assert!(missing.iter().any(|line| line.contains("that only n3 has")), "{missing:?}");
+
+    cluster.up(2);
+    remove_surely(&cluster.endpoint(0), 3);
+    let read = || cluster.api(0).get("causal", "alone", &mut Session::default());
+    until("the others have it", || (read() == value("v")).then_some(()));
+}
+
+#[test]
 fn writes_that_a_member_acknowledges_during_its_removal_are_kept() {
     let cluster = Cluster::steady(3);
     cluster.fill();

@@ -122,6 +122,11 @@ fn refuse_removal(name: &str, why: DataAtRisk) -> Refusal {
             "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
              it run until it has sent them, and try again"
         ),
+        DataAtRisk::Unreported { keyspace } => format!(
+            "{name} does not report its replica of the keyspace `{keyspace}`, so it may have acknowledged \
+             writes that no other member has. If its disk is intact, start it, wait until it is ready, and \
+             try again. If its disk is lost, so are those writes"
+        ),
     };
     let force = "To lose these data, add --force to `synod member remove` or `synod member replace`";
     Refusal::new(Code::FailedPrecondition, format!("{text}. {force}"))

@@ -43,6 +43,12 @@ pub enum DataAtRisk {
         /// The possible loss.
         loss: Loss,
     },
+    /// Nothing that is known would be lost. But the member has not reported its replica, so it may have
+    /// acknowledged further writes.
+    Unreported {
+        /// Name of the keyspace.
+        keyspace: String,
+    },
 }
 
 /// Reason why a member lacks data of a weak keyspace. The message is for the operator.
@@ -92,6 +98,16 @@ impl WeakHost {
         };
         let deadline = ready!(self.poll_digests(now, survey, reported));
         retry_until(now, deadline, self.check_arrived(survey))
+    }
+
+    /// Returns a keyspace whose replica a member has not reported during a finished survey. A replica accepts
+    /// writes without its peers, so that member may have some of which nobody else knows.
+    pub fn unreported_by(&self, survey: &Survey, member: NodeId) -> Option<&str> {
+        let has_report = |hosted: &Hosted| {
+            hosted.digests.reports(self.id, hosted.state(), survey.since).iter().any(|(id, _)| *id == member)
+        };
+        let mut surveyed = survey.wanted.iter().filter_map(|(id, _)| self.hosted.get(id));
+        surveyed.find(|hosted| !has_report(hosted)).map(|hosted| hosted.space.name.as_str())
     }
 
     /// Returns the reason why this member lacks the data of a keyspace, and the remedy. `None` if all of its
@@ -158,6 +174,9 @@ impl WeakHost {
             reports.retain(|(id, _)| members.contains(id));
             let at_risk = |loss| DataAtRisk::Loss { keyspace: hosted.space.name.clone(), loss };
             all.extend(keepers(leaving, known, &reports).map_err(at_risk)?);
+        }
+        if let Some(keyspace) = self.unreported_by(survey, leaving) {
+            return Err(DataAtRisk::Unreported { keyspace: keyspace.to_owned() });
         }
         all.sort_unstable();
         all.dedup();

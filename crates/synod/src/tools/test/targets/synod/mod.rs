@@ -198,11 +198,21 @@ impl Synod {
     async fn replace(&self, cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
         let name = cluster.nodes[node].name.clone();
         let others = cluster.others(node);
-        let attempt = async || {
+        let run = async |force: Option<&str>| {
             let mut command =
                 tokio::process::Command::from(self.synod(&["member", "replace", &name, "--json"]));
-            command.args(["--timeout", "30s", "--endpoints", &others.join(",")]);
-            let output = command.kill_on_drop(true).output().await?;
+            command.args(["--timeout", "30s", "--endpoints", &others.join(",")]).args(force);
+            command.kill_on_drop(true).output().await
+        };
+        let attempt = async || {
+            let mut output = run(None).await?;
+            // The cluster gives this reason only if the others have all data that it knows of.
+            if [&output.stdout, &output.stderr]
+                .iter()
+                .any(|it| String::from_utf8_lossy(it).contains("does not report its replica"))
+            {
+                output = run(Some("--force")).await?;
+            }
             let response: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             response["token"].as_str().map(str::to_owned).zip(response["id"].as_u64()).ok_or_else(|| {
                 let why = String::from_utf8_lossy(&output.stderr);
