@@ -50,6 +50,8 @@ const COPIES: usize = 8;
 const ROUNDS: usize = 10;
 /// Time for which a request is repeated after temporary errors.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a request is repeated after a refusal that a concurrent copy may have caused.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before such a repetition.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Id of the service in transactions.
@@ -402,8 +404,9 @@ impl Tester {
         let (before, after) = self.step_states().await?;
         for _ in 0..ROUNDS {
             let saga = self.next();
-            let outputs =
-                self.at_once(async move |it, _| accepted("a concurrent retry", it.act(saga).await?)).await?;
+            let outputs = self
+                .at_once(async move |it, _| it.ask_beside_copies("a concurrent retry", it.action(saga)).await)
+                .await?;
             self.expect(&after, "concurrent copies of an action").await?;
             self.at_once(async move |it, copy| it.compensate(saga, Some(outputs[copy].clone())).await)
                 .await?;
@@ -428,17 +431,13 @@ impl Tester {
 
     /// Returns the output of the action, or the reason for its refusal.
     async fn act(&self, saga: u64) -> Checked<Result<Bytes, Refusal>> {
+        self.ask(self.action(saga)).await
+    }
+
+    fn action(&self, saga: u64) -> Message {
         let floor = SagaId(1);
         let work = self.saga_sample().action.to_string().into();
-        self.ask(Message::Act {
-            floor,
-            saga: SagaId(saga),
-            step: STEP.into(),
-            work,
-            given: Vec::new(),
-            is_final: true,
-        })
-        .await
+        Message::Act { floor, saga: SagaId(saga), step: STEP.into(), work, given: Vec::new(), is_final: true }
     }
 
     async fn compensate(&self, saga: u64, output: Option<Bytes>) -> Checked {
@@ -446,7 +445,21 @@ impl Tester {
         let work = self.saga_sample().compensation.to_string().into();
         let given = output.map(|output| Given { step: STEP.into(), output }).into_iter().collect();
         let message = Message::Compensate { floor, saga: SagaId(saga), step: STEP.into(), work, given };
-        accepted("a compensation", self.ask(message).await?).map(drop)
+        self.ask_beside_copies("a compensation", message).await.map(drop)
+    }
+
+    /// Sends a request that must succeed. Like Synod, it tries again after an unmarked refusal, which may only
+    /// mean that a copy is still running.
+    async fn ask_beside_copies(&self, what: &str, message: Message) -> Checked<Bytes> {
+        let until = Instant::now() + COPY_TIMEOUT;
+        loop {
+            match self.ask(message.clone()).await? {
+                Err(Refusal { is_stored: false, .. }) if Instant::now() < until => {
+                    tokio::time::sleep(PAUSE).await
+                }
+                answer => return accepted(what, answer),
+            }
+        }
     }
 
     async fn ask(&self, message: Message) -> Checked<Result<Bytes, Refusal>> {
