@@ -54,6 +54,10 @@ pub struct Agent {
     /// Listen address for DNS over UDP and TCP
     #[arg(long, env = "SYNOD_AGENT_LISTEN_DNS", value_name = "HOST:PORT", default_value = "127.0.0.1:8600")]
     pub listen_dns: String,
+    /// Serve other machines while the cluster's authentication is not enabled. Everybody who can connect
+    /// may then read and change all of Consul's data
+    #[arg(long, env = "SYNOD_AGENT_ALLOW_UNAUTHENTICATED")]
+    pub allow_unauthenticated: bool,
     /// Networks to which checks may connect, in addition to loopback and this machine's address
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
@@ -78,6 +82,7 @@ pub fn run(options: Agent) -> Done {
         advertise: options.advertise,
         listen: options.listen_consul,
         dns_listen: options.listen_dns,
+        allows_unauthenticated: options.allow_unauthenticated,
         check_networks: options.check_networks,
         authorization: options.login.basic().map_err(|why| Failure::Usage(why.to_string()))?,
         tls: options.tls.into(),

@@ -97,6 +97,7 @@ fn maybe_create_certificate(config: &Config) -> Done {
 fn configuration(given: &mut Given, own: &Serve) -> Result<Config, Failure> {
     let mut config = serve::configuration(own)?;
     options::convert(given).map_err(Failure::Usage)?.apply(&mut config)?;
+    config.allow_unauthenticated = true;
     config.is_quota_lasting = true;
     config.finalizes_upgrades = true;
     config.name = given.get("name").unwrap_or("default").to_owned();

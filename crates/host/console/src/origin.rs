@@ -10,12 +10,13 @@
 //!   `http.CrossOriginProtection`, but they also apply to reads, because an open event stream occupies a
 //!   connection.
 //! - **DNS rebinding.** If the name `evil.example` resolves to 127.0.0.1, its pages count as same-site. So a
-//!   server on the loopback interface only answers requests for its own host names.
+//!   server on the loopback interface only answers requests for its own host names. On other interfaces without
+//!   TLS, that holds for browsers, because programs reach a server under any name.
 //!
 //! Links from other sites to the server are allowed: opening a document changes nothing, and the linking page
 //! does not see the answer.
 
-use http::header::{HOST, HeaderValue, ORIGIN};
+use http::header::{ACCEPT_LANGUAGE, HOST, HeaderValue, ORIGIN, REFERER};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request};
 use std::fmt;
@@ -68,7 +69,7 @@ impl Policy {
     /// ```
     pub fn check_plain<B>(&self, request: &Request<B>) -> Result<Option<HeaderValue>, Refused> {
         match self.check_origin(request)? {
-            None if request.headers().contains_key(ORIGIN) => self.check_local(request),
+            None if may_be_browser(request.headers()) => self.check_local(request),
             allowed => Ok(allowed),
         }
     }
@@ -105,6 +106,10 @@ impl Policy {
         address.parse::<IpAddr>().is_ok()
             || host.eq_ignore_ascii_case("localhost")
             || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
+            || self
+                .origins
+                .iter()
+                .any(|origin| host_of(origin).is_some_and(|it| it.eq_ignore_ascii_case(host)))
     }
 }
 
@@ -163,6 +168,18 @@ pub fn parse_origin(text: &str) -> Result<String, InvalidOrigin> {
     Ok(format!("{scheme}://{rest}").to_ascii_lowercase())
 }
 
+/// True if a request without TLS may come from a web page.
+///
+/// A page reads from its own origin without the header `Origin`. It can omit `Referer`, and in some browsers
+/// replace `User-Agent`, but `Accept-Language` is always sent. Node.js sends that too, together with
+/// `Sec-Fetch-Mode`, which a page cannot set and which browsers send only with TLS or to loopback.
+fn may_be_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key(ORIGIN)
+        || headers.contains_key(REFERER)
+        || text(headers, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+        || (headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode"))
+}
+
 /// True if the browser opens the URL as a document, for instance from a link or the address bar.
 fn opens_document<B>(request: &Request<B>) -> bool {
     let is = |name, value| text(request.headers(), name) == Some(value);
@@ -176,9 +193,16 @@ fn authority<B>(request: &Request<B>) -> Option<&str> {
 }
 
 fn host<B>(request: &Request<B>) -> Option<&str> {
-    let authority = authority(request)?;
+    authority(request).map(without_port)
+}
+
+fn host_of(origin: &str) -> Option<&str> {
+    origin.split_once("://").map(|(_, authority)| without_port(authority))
+}
+
+fn without_port(authority: &str) -> &str {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-    Some(authority.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(authority, |(host, _)| host))
+    authority.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(authority, |(host, _)| host)
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -265,6 +289,26 @@ mod tests {
             ("sec-fetch-site", "same-origin"),
         ];
         assert!(matches!(checked("POST", &rebound), Err(Refused::Host(_))));
+    }
+
+    #[test]
+    fn beyond_loopback_only_programs_may_use_other_host_names() {
+        let policy =
+            Policy { origins: vec!["http://lb.example:2379".into()], hosts: vec!["db.example".into()] };
+        let is_allowed = |host: &str, headers: &[(&str, &str)]| {
+            let request = Request::get("/").header("host", host);
+            let request =
+                headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+            policy.check_plain(&request.body(()).expect("a request")).is_ok()
+        };
+        for page in [("referer", "http://a/"), ("user-agent", "Mozilla/5.0"), ("accept-language", "")] {
+            assert!(!is_allowed("evil.example:2379", &[page]), "{page:?}");
+            assert!(
+                ["10.0.0.1", "db.example", "lb.example:2379"].iter().all(|host| is_allowed(host, &[page]))
+            );
+        }
+        assert!(is_allowed("alias.example", &[("user-agent", "curl/8")]));
+        assert!(is_allowed("alias.example", &[("accept-language", "*"), ("sec-fetch-mode", "cors")]));
     }
 
     #[test]

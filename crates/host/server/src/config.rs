@@ -18,9 +18,11 @@ pub use units::{parse_duration, parse_size};
 pub use url::Url;
 pub use value::Arity;
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 use synod_engine::StateOptions;
 use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, check_listen, is_wildcard, units};
+use synod_runtime::runtime::is_public;
 
 /// Maximum size of a gRPC call's headers. A call with more is refused.
 pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -209,6 +211,13 @@ impl Config {
     /// Returns the listen address for peers.
     pub fn peer_address(&self) -> &str {
         self.listen_peers.as_deref().or_else(|| Some(self.me()?.peers.as_str())).unwrap_or("127.0.0.1:2380")
+    }
+
+    /// Returns the listen address for peers, if other machines can connect there without any proof.
+    pub(crate) fn unprotected_peer_address(&self) -> Option<SocketAddr> {
+        let is_protected =
+            self.peer_transport_security.cert_file.is_some() || self.peer_secret_file.is_some();
+        self.peer_address().parse().ok().filter(|address| !is_protected && is_public(*address))
     }
 
     /// Returns all configured members, both initial and joined.

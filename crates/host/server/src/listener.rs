@@ -25,6 +25,7 @@ use synod_runtime::Error;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
 use synod_runtime::task::{spawn_connection, spawn_local};
 use synod_runtime::tls::{client_port, outgoing};
+use synod_service::member::health::Exposure;
 use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -47,6 +48,8 @@ pub(crate) struct OpenPort {
     port: Port,
     /// The same port for UDP.
     datagrams: Option<std::net::UdpSocket>,
+    /// Its description, if other machines can ask for data there without a certificate.
+    exposure: Option<String>,
 }
 
 /// Returns the ports to open, with their names in messages. The first is the member's address for clients.
@@ -75,17 +78,13 @@ impl Listener<Host> for ClientPorts {
             for Url { has_tls, address } in &urls {
                 let (listener, address) = listen(address, what).await?;
                 let needs_certificates = *has_tls && security.trusted_ca_file.is_some();
-                let is_read_only = matches!(api, Api::Etcd(Audience::Monitoring) | Api::Dns);
-                if !is_read_only && is_public(address) && !needs_certificates {
-                    tracing::warn!(
-                        "other machines can reach the port for {what}, and every client can read and \
-                         change everything. To require certificates, see `synod cert --help`"
-                    );
-                }
+                let has_data = api != Api::Etcd(Audience::Monitoring);
+                let exposure = (has_data && is_public(address) && !needs_certificates)
+                    .then(|| format!("{address} ({what})"));
                 first.get_or_insert(address);
                 let datagrams = if api == Api::Dns { Some(bind_udp(address).await?) } else { None };
                 let port = Port { api, tls: tls.clone().filter(|_| *has_tls) };
-                ports.push(OpenPort { listener, port, datagrams });
+                ports.push(OpenPort { listener, port, datagrams, exposure });
             }
         }
         outgoing::configure(security);
@@ -97,6 +96,12 @@ impl Listener<Host> for ClientPorts {
     }
 
     fn serve(member: &Rc<Runtime>, (ClientPorts { has_been_ready }, ports): Self::Open) {
+        let exposure = Exposure {
+            client_ports: ports.iter().filter_map(|port| port.exposure.clone()).collect(),
+            allows_unauthenticated: member.config.allow_unauthenticated,
+            peer_port: member.config.unprotected_peer_address(),
+        };
+        member.service().exposure.replace(exposure);
         host::start(member);
         let workers = Rc::new(match member.config.worker_count() {
             0 => Workers::on_this_thread(host::handle(member)),

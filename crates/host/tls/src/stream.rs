@@ -1,6 +1,7 @@
 //! A connection, with or without TLS.
 
 use super::port::common_names;
+use rustls::pki_types::CertificateDer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -27,10 +28,15 @@ impl Stream {
         }
     }
 
+    /// Returns the other side's verified certificate with its intermediate ones. Empty if it has shown none.
+    pub fn certificates(&self) -> &[CertificateDer<'static>] {
+        let Stream::Tls(stream) = self else { return &[] };
+        stream.get_ref().1.peer_certificates().unwrap_or_default()
+    }
+
     /// Returns the common name of the other side's verified certificate, if it has both.
     pub fn common_name(&self) -> Option<String> {
-        let Stream::Tls(stream) = self else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let certificate = self.certificates().first()?;
         // As in etcd, the last name counts.
         let name = String::from_utf8(common_names(certificate).pop()?).ok()?;
         Some(name).filter(|name| !name.is_empty())
@@ -38,8 +44,7 @@ impl Stream {
 
     /// Returns the subject of the other side's verified certificate as in RFC 2253, such as `CN=app,O=Shop`.
     pub fn subject(&self) -> Option<String> {
-        let Stream::Tls(stream) = self else { return None };
-        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let certificate = self.certificates().first()?;
         super::subject::format(
             x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate().subject(),
         )

@@ -15,6 +15,13 @@ pub enum AuthError {
     /// The request has no user name, or no token although permissions are checked.
     #[error("user name is empty")]
     UserEmpty,
+    /// The client is on another machine and has no certificate, while permissions are not checked.
+    #[error(
+        "authentication is not enabled, so this member serves only clients on loopback. Use 127.0.0.1 on its \
+         machine (with --listen-clients 0.0.0.0:PORT) to run `synod auth enable`, or require client \
+         certificates. With --allow-unauthenticated, everybody who can connect is an administrator"
+    )]
+    LoopbackOnly,
     /// There is no user with this name.
     #[error("user name not found")]
     UserNotFound,

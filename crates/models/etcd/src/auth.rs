@@ -114,6 +114,7 @@ impl From<AuthError> for Refusal {
             AuthError::InvalidToken => Refusal::INVALID_TOKEN,
             AuthError::InvalidAuthChange => Refusal::INVALID_AUTH_CHANGE,
             AuthError::AuthChanged => Refusal::AUTH_CHANGED,
+            AuthError::LoopbackOnly => Refusal::new(Code::PermissionDenied, error.to_string()),
             AuthError::Invalid(text) => Refusal::new(Code::InvalidArgument, text),
             AuthError::Limit(AuthLimit::Quota, text) => Refusal::exhausted(Limit::AuthQuota, text),
             AuthError::Limit(AuthLimit::RecordSize, text) => Refusal::exhausted(Limit::AuthRecordSize, text),

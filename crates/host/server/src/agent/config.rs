@@ -24,6 +24,8 @@ pub struct AgentConfig {
     pub listen: String,
     /// Listen address for DNS.
     pub dns_listen: String,
+    /// True if it serves other machines while the cluster's authentication is not enabled.
+    pub allows_unauthenticated: bool,
     /// Networks to which checks may connect, in addition to loopback and the node's address.
     pub check_networks: Vec<IpNet>,
     /// The header `Authorization` of heartbeats and DNS queries.

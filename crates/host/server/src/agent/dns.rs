@@ -6,6 +6,7 @@ use crate::api::consul::dns::{PACKET_BYTES_MAX, decode, serve_stream};
 use crate::net::ClientConnection;
 use hickory_proto::op::{Message, ResponseCode};
 use http::{Method, StatusCode};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use synod_consul::agent::RelayKind;
@@ -30,7 +31,7 @@ pub(super) async fn serve_udp(shared: &Rc<Shared>, socket: UdpSocket) {
         let shared = Rc::clone(shared);
         let socket = Rc::clone(&socket);
         spawn_connection(async move {
-            if let Some(response) = respond(&shared, packet, "?udp").await {
+            if let Some(response) = respond(&shared, Some(client), packet, "?udp").await {
                 // Ignore send errors: the client retries.
                 let _ = socket.send_to(&response, client).await;
             }
@@ -40,10 +41,16 @@ pub(super) async fn serve_udp(shared: &Rc<Shared>, socket: UdpSocket) {
 }
 
 pub(super) async fn serve_tcp(shared: Rc<Shared>, socket: TcpStream, _: Arc<ClientConnection>) {
-    serve_stream(Stream::Plain(socket), async |packet| respond(&shared, packet, "").await).await;
+    let client = socket.peer_addr().ok();
+    serve_stream(Stream::Plain(socket), async |packet| respond(&shared, client, packet, "").await).await;
 }
 
-async fn respond(shared: &Shared, packet: Vec<u8>, parameters: &str) -> Option<Vec<u8>> {
+async fn respond(
+    shared: &Shared,
+    client: Option<SocketAddr>,
+    packet: Vec<u8>,
+    parameters: &str,
+) -> Option<Vec<u8>> {
     let query = decode(&packet)?;
     let request = Request {
         method: &Method::PUT,
@@ -51,11 +58,17 @@ async fn respond(shared: &Shared, packet: Vec<u8>, parameters: &str) -> Option<V
         headers: &shared.own_headers(),
         body: &packet.into(),
     };
-    let code = match relay(shared, RelayKind::Lookup, &request, None).await {
-        Ok(answer) if answer.status == StatusCode::OK => return Some(answer.body.into()),
-        Ok(answer) if answer.status == StatusCode::FORBIDDEN => ResponseCode::Refused,
-        _ => ResponseCode::ServFail,
-    };
+    if !shared.serves(client) {
+        return failure(&query, ResponseCode::Refused);
+    }
+    match relay(shared, RelayKind::Lookup, &request, None).await {
+        Ok(answer) if answer.status == StatusCode::OK => Some(answer.body.into()),
+        Ok(answer) if answer.status == StatusCode::FORBIDDEN => failure(&query, ResponseCode::Refused),
+        _ => failure(&query, ResponseCode::ServFail),
+    }
+}
+
+fn failure(query: &Message, code: ResponseCode) -> Option<Vec<u8>> {
     let mut response = Message::error_msg(query.metadata.id, query.metadata.op_code, code);
     response.queries.extend(query.queries.first().cloned());
     response.to_vec().ok()

@@ -20,6 +20,7 @@ use file::Store;
 use members::Members;
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use synod_consul::agent::{Contact, Runner, Start, Timing, Token};
 use synod_consul::api::relayed;
 use synod_consul::{Agent, Key};
 use synod_protocols::Time;
+use synod_runtime::runtime::is_public;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::{Security, outgoing};
 use synod_storage::files::{file_limit, raise_file_limit};
@@ -67,6 +69,7 @@ struct Shared {
     members: Members,
     /// The header `Authorization` of the agent's own requests.
     authorization: Option<String>,
+    allows_unauthenticated: bool,
     networks: Vec<IpNet>,
     lookups: Lookups,
     clients: Arc<Clients>,
@@ -119,6 +122,7 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         store,
         members,
         authorization: config.authorization,
+        allows_unauthenticated: config.allows_unauthenticated,
         lookups: Lookups::default(),
         clients: Clients::new(&Config {
             memory: MEMORY_BYTES,
@@ -161,6 +165,12 @@ impl Shared {
 
     async fn sleep_until(&self, time: Time) {
         tokio::time::sleep_until(self.started + time.since(Time::ZERO)).await;
+    }
+
+    /// True if a client may use the agent now. Members see only the agent's address and certificate, so they
+    /// cannot keep other machines out while authentication is not enabled.
+    fn serves(&self, client: Option<SocketAddr>) -> bool {
+        !client.is_none_or(is_public) || self.allows_unauthenticated || self.runner.borrow().needs_tokens()
     }
 
     /// Waits until a condition about the runner is true.

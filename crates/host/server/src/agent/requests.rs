@@ -36,6 +36,9 @@ const JSON_VALUES_MAX: usize = 100_000;
 /// Time for which a new session waits for the node, since applications often start together with the agent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+const LOOPBACK_ONLY: &str = "Permission denied: this agent serves only clients on loopback until it learns that \
+    the cluster has run `synod auth enable`. With --allow-unauthenticated, it serves everybody who can connect";
+
 /// Serves a connection until it closes.
 pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream, connection: Arc<ClientConnection>) {
     let bounds = Bounds {
@@ -45,7 +48,15 @@ pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream, connection: Arc
         is_agent: true,
     };
     let has_left = Cell::new(false);
+    let client = socket.peer_addr().ok();
     http1::serve(Stream::Plain(socket), &connection, &Policy::default(), bounds, async |request, _| {
+        if !shared.serves(client) {
+            // A new agent learns from its first heartbeat if authentication is enabled.
+            local::site(&shared).await;
+        }
+        if !shared.serves(client) {
+            return response(Reply::text(403, LOOPBACK_ONLY));
+        }
         Box::pin(answer(&shared, &connection, request, &has_left)).await.unwrap_or_else(response)
     })
     .await;

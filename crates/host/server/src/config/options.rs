@@ -95,6 +95,9 @@ options! {
                 value_name("HOST:PORT"), common, see("reference/consul.md");
             /// Listen address for Consul's DNS interface over UDP and TCP, such as `127.0.0.1:8600`.
             listen_dns: Option<String> = None, value_name("HOST:PORT"), common;
+            /// Serve other machines without a certificate while authentication is not enabled. Everybody who
+            /// can connect is then an administrator, as in etcd. `synod etcd` always does so.
+            allow_unauthenticated: bool = false, common, see("how-to/security.md#clients-on-other-machines");
             /// Origins of web pages that may send requests, such as `https://example.org`.
             allow_origin: Vec<String> = Vec::new(),
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());

@@ -52,6 +52,7 @@ fn inspect(member: &Runtime) -> HostFacts {
         leaders: member.counters.leader_changes.get(),
         repairs: state_repairs + log_repairs,
         is_repairing: integrity::log_scrub(member).is_repairing,
+        exposure: member.service().exposure.borrow().clone(),
         certificates: member.service().http.history.certificates.clone(),
     }
 }

@@ -5,6 +5,7 @@ use crate::config::Config;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use synod_auth::Proof;
+use synod_runtime::runtime::is_public;
 use synod_runtime::tls::Stream;
 use synod_service::member;
 
@@ -15,6 +16,8 @@ pub(crate) struct Caller {
     pub(crate) address: Option<SocketAddr>,
     /// Common name of its verified certificate.
     pub(crate) common_name: Option<Arc<str>>,
+    /// See [`member::Caller::needs_authentication`].
+    needs_authentication: bool,
     /// Number of additional copies that its front end makes of a response.
     pub(crate) copies: usize,
 }
@@ -23,7 +26,15 @@ impl Caller {
     pub(crate) fn new(stream: &Stream, connection: &Arc<ClientConnection>, config: &Config) -> Caller {
         let common_name = stream.common_name().filter(|_| config.certificate_login).map(Arc::from);
         common_name.iter().for_each(|user| connection.memory.log_in(user));
-        Caller { common_name, ..Caller::at(stream.socket().peer_addr().ok(), connection) }
+        let address = stream.socket().peer_addr().ok();
+        let is_stranger = address.is_none_or(is_public) && stream.certificates().is_empty();
+        Caller {
+            connection: Arc::clone(connection),
+            address,
+            common_name,
+            needs_authentication: is_stranger && !config.allow_unauthenticated,
+            copies: 0,
+        }
     }
 
     /// Returns this client for a call to the member, with the request's token or password.
@@ -32,17 +43,12 @@ impl Caller {
             connection: self.connection.id(),
             address: self.address,
             certificate: self.common_name.clone(),
+            needs_authentication: self.needs_authentication,
             last_user: self.connection.memory.user(),
             proof,
             deadline: None,
             copies: self.copies,
         }
-    }
-
-    /// Creates a client without a certificate.
-    pub(crate) fn at(address: Option<SocketAddr>, connection: &Arc<ClientConnection>) -> Caller {
-        let connection = Arc::clone(connection);
-        Caller { connection, address, common_name: None, copies: 0 }
     }
 
     /// Returns the same client without its certificate.

@@ -19,7 +19,9 @@ pub(crate) fn policy(config: &Config) -> Policy {
 /// Creates the response to a request that the policy refuses.
 pub(crate) fn refusal(refused: &Refused) -> ApiError {
     let remedy = match refused {
-        Refused::Host(_) => "or start the member with this name in --listen-clients".to_owned(),
+        Refused::Host(_) => {
+            "or, if the name is yours, list it in --allow-origin as http://NAME:PORT".to_owned()
+        }
         Refused::Origin(Some(origin)) if parse_origin(origin).is_ok() => {
             format!("to allow them, start the member with --allow-origin {origin}")
         }

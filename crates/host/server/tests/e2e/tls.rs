@@ -387,8 +387,9 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     config.peer_secret_file = Some(secret);
     config.listen_clients = Some("0.0.0.0:0".to_owned());
     let server = crate::common::log::logging_to(&cluster.lines, "n1", || Server::start(config));
-    server.expect("peers authenticate").stop().expect("it stops");
-    assert!(cluster.has_logged("every client can read and change everything"));
+    let server = server.expect("peers authenticate");
+    until("the closed port is reported", || cluster.has_logged("loopback-only").then_some(()));
+    server.stop().expect("it stops");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::{
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
-use synod_auth::{Access, Login, Proof};
+use synod_auth::{Access, AuthError, Login, Proof};
 use synod_replica::{ClientError, Readiness};
 
 /// Estimated work of a front end that decompresses or parses a large request.
@@ -71,6 +71,11 @@ impl Call for Admit {
 }
 
 impl Context<'_> {
+    /// True if the client must be refused, because it would be an administrator without any proof.
+    pub(super) fn is_locked_out(&self) -> bool {
+        self.caller().needs_authentication && !self.state().users().is_enabled()
+    }
+
     /// Returns `Ready` if a denial is final. Otherwise another member may have granted the permission
     /// meanwhile, so this one catches up. The call is then admitted again, and must repeat its check.
     pub(super) fn confirm_denial(&mut self, catch_up: CatchUp) -> Poll<()> {
@@ -154,6 +159,10 @@ impl Admission {
             return Poll::Ready(check_quarantine(cx, &self.policy).map_err(|_| Rejection::Interrupted));
         }
         check_member(cx, &self.policy)?;
+        if self.policy.route.access != Access::Open && cx.is_locked_out() {
+            ready!(cx.confirm_denial(self.policy.catch_up));
+            return Poll::Ready(Err(AuthError::LoopbackOnly.into()));
+        }
 
         loop {
             self.stage = match &mut self.stage {

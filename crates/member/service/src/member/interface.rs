@@ -105,6 +105,9 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// Common name of its verified certificate. It names the user unless there is a proof.
     pub certificate: Option<Arc<str>>,
+    /// True if it is served only while authentication is enabled, because it is on another machine and has no
+    /// certificate.
+    pub needs_authentication: bool,
     /// The user who last [logged in](Environment::on_login) on its connection. It grants no permission.
     pub last_user: Option<Arc<str>>,
     /// Its token or password.

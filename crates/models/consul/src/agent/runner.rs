@@ -302,6 +302,11 @@ impl Runner {
         self.file.directory.as_ref().map(|directory| directory.datacenter.as_str())
     }
 
+    /// True if the cluster's authentication was enabled at the last heartbeat.
+    pub fn needs_tokens(&self) -> bool {
+        self.file.directory.as_ref().is_some_and(|directory| directory.needs_tokens)
+    }
+
     /// Returns the number of runs of checks.
     pub fn probes_finished(&self) -> u64 {
         self.checks.runs_finished

@@ -20,6 +20,9 @@ pub(super) fn translate(rejection: Rejection, is_write: bool) -> Reply {
         Rejection::Access(AuthError::AuthFailed | AuthError::InvalidToken) => {
             Reply::text(403, "ACL not found")
         }
+        Rejection::Access(why @ AuthError::LoopbackOnly) => {
+            Reply::text(403, format!("Permission denied: {why}"))
+        }
         Rejection::Access(_) => Reply::text(403, "Permission denied: see `synod role grant --help`"),
         Rejection::TooManyLogins => {
             Reply::text(429, "Too many logins: try again later").at(Limit::Overload.name())

@@ -150,14 +150,17 @@ impl Lookup {
 impl Call for Lookup {
     /// Anybody can send packets with a forged address, so a denial must cause neither a barrier nor an audit
     /// entry.
-    fn policy(&self, _: &Context<'_>) -> Policy {
-        Policy { check: Check::PerMessage, catch_up: CatchUp::Never, ..Policy::read(dns::ROUTE) }
+    fn policy(&self, cx: &Context<'_>) -> Policy {
+        let route =
+            if cx.is_locked_out() { Route { access: Access::Open, ..dns::ROUTE } } else { dns::ROUTE };
+        Policy { check: Check::PerMessage, catch_up: CatchUp::Never, ..Policy::read(route) }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
         let config = &cx.config.consul;
         // Only the query of a remote agent has a login.
-        if cx.check(|users, user| self.query.permit(users, user.or(config.dns_user.as_deref()))).is_err() {
+        let permitted = cx.check(|users, user| self.query.permit(users, user.or(config.dns_user.as_deref())));
+        if permitted.is_err() || cx.is_locked_out() {
             return respond(Response::DnsDenied);
         }
         let answer = ready!(self.local.poll(cx, &self.query, None))?.expect("only blocking queries get none");

@@ -1,7 +1,8 @@
 //! The findings that follow from one member's own facts.
 
 use super::facts::{
-    BackupFacts, CertificateFile, ClockFacts, DiskFacts, Exhaustion, Facts, LoadFacts, Unit, WorkFacts,
+    BackupFacts, CertificateFile, ClockFacts, DiskFacts, Exhaustion, Exposure, Facts, LoadFacts, Unit,
+    WorkFacts,
 };
 use super::findings::*;
 use super::progress::Stall;
@@ -41,6 +42,7 @@ pub(super) fn check(facts: &Facts) -> Found {
     check_shares(facts, &mut found);
     found.extend(check_clock(&facts.clock));
     found.extend(check_certificates(&facts.host.certificates, facts.clock.time));
+    check_ports(&facts.host.exposure, facts.lacks_authentication, &mut found);
     found.extend(check_backups(&facts.backups, facts.clock.time));
     check_transactions(&facts.work, &mut found);
     check_groups(&facts.work, &mut found);
@@ -163,6 +165,22 @@ fn check_certificates(certificates: &[CertificateFile], now: Duration) -> Option
     Some((kind, format!("Its `{}` {problem}.", first.option)))
 }
 
+fn check_ports(exposure: &Exposure, lacks_authentication: bool, found: &mut Found) {
+    let mut open = Vec::new();
+    if lacks_authentication && !exposure.client_ports.is_empty() {
+        let ports = exposure.client_ports.join(", ");
+        let evidence = format!("Authentication is not enabled, and no certificate is needed at {ports}.");
+        match exposure.allows_unauthenticated {
+            true => open.push(evidence),
+            false => found.push((LOOPBACK_ONLY, evidence)),
+        }
+    }
+    open.extend(exposure.peer_port.map(|port| format!("Peers need no certificate or secret at {port}.")));
+    if !open.is_empty() {
+        found.push((PORT_OPEN, open.join(" ")));
+    }
+}
+
 fn check_backups(backups: &BackupFacts, now: Duration) -> Option<(Kind, String)> {
     let age_max = backups.interval?.saturating_mul(2);
     let age = backups.stats.last_success.map(|time| now.saturating_sub(time));
@@ -259,6 +277,7 @@ mod tests {
         facts.load = LoadFacts { served: 2_000, failed: 19, leader_changes: 5, ..LoadFacts::default() };
         facts.clock = ClockFacts { time: 10 * DAY, is_wrong: false, ahead_us: 5, error_us_max: Some(5) };
         facts.host.certificates = vec![certificate(0, 365)];
+        facts.host.exposure.client_ports = vec!["0.0.0.0:2379".to_owned()];
         facts.backups = BackupFacts { interval: Some(DAY), uptime: DAY, ..facts.backups };
         facts.backups.stats.last_success = Some(8 * DAY);
         facts
@@ -295,6 +314,11 @@ mod tests {
         expect(CERTIFICATE_EXPIRED, |it| it.host.certificates.push(certificate(0, 9)));
         expect(CERTIFICATE_EXPIRING, |it| it.host.certificates.push(certificate(0, 12)));
         expect(BACKUP_FAILED, |it| it.backups.stats.last_failure = Some(9 * DAY));
+        expect(LOOPBACK_ONLY, |it| it.lacks_authentication = true);
+        expect(PORT_OPEN, |it| {
+            (it.lacks_authentication, it.host.exposure.allows_unauthenticated) = (true, true)
+        });
+        expect(PORT_OPEN, |it| it.host.exposure.peer_port = "0.0.0.0:2380".parse().ok());
         expect(BACKUP_FAILED, |it| it.clock.time += DAY);
         expect(SAGA_STUCK, |it| {
             it.work.unfinished.services.push(("a".into(), Load { stuck: 1, ..Load::default() }))

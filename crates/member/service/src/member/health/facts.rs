@@ -6,6 +6,7 @@ use crate::member::groups::{GroupRejection, suspension};
 use crate::member::maintenance::{BackupStats, Measurement};
 use crate::member::sharing::{Client, Resource, Shortage};
 use crate::member::{Context, SpaceLimit, upgrade};
+use core::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 use synod_keyspaces::GroupState;
@@ -33,6 +34,19 @@ pub struct HostFacts {
     pub certificates: Vec<CertificateFile>,
     /// The last reason to close a client's connections.
     pub shortage: Option<Shortage>,
+    /// The ports that need no certificate.
+    pub exposure: Exposure,
+}
+
+/// The ports of a member that other machines can reach without a certificate.
+#[derive(Clone, Debug, Default)]
+pub struct Exposure {
+    /// Descriptions of those for clients.
+    pub client_ports: Vec<String>,
+    /// True if they serve other machines while authentication is not enabled.
+    pub allows_unauthenticated: bool,
+    /// The port for peers, unless it requires a secret.
+    pub peer_port: Option<SocketAddr>,
 }
 
 /// A file with a member's certificate, or with the CAs that it trusts.
@@ -83,6 +97,8 @@ pub(super) struct Facts {
     /// Repairs of the last day.
     pub recent_repairs: u64,
     pub pending_upgrade: Option<String>,
+    /// True if authentication is known to be disabled.
+    pub lacks_authentication: bool,
     /// Exhausted resources of this member, and of its whole group.
     pub own_resources: Vec<Exhaustion>,
     pub quotas: Vec<Exhaustion>,
@@ -224,6 +240,9 @@ impl Collector {
             repair_cause: cx.replica.repair_status().cause,
             recent_repairs: self.repairs.follow(cx.now, 24 * 60 * MINUTE, host.repairs),
             pending_upgrade: upgrade::pending(cx),
+            lacks_authentication: cx.conditions.has_started
+                && cx.is_trusted()
+                && !cx.state().users().is_enabled(),
             own_resources: cx.services.maintenance.reserve_exhaustion().into_iter().chain(shortage).collect(),
             quotas: if cx.is_trusted() { cx.exhausted_quotas() } else { Vec::new() },
             disk: self.disk(cx, &host),

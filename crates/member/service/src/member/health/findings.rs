@@ -227,6 +227,13 @@ kinds! {
         title: "{member} cannot copy the users of the first group",
         remedy: "Check its log, and the quorum of its group.",
     }
+    PORT_OPEN {
+        code: "port-open",
+        severity: Warning,
+        title: "{member} is open to everybody who can reach it",
+        remedy: "For clients, run `synod auth enable` or require certificates. For peers, use certificates or \
+            a shared secret. See docs/how-to/security.md.",
+    }
     SHARE_EXHAUSTED {
         code: "share-exhausted",
         severity: Warning,
@@ -318,6 +325,12 @@ kinds! {
         title: "The upgrade of group {group} is not finalized",
         remedy: "When all members of all groups run the new release, run `synod upgrade finalize`. Until \
             then, you can roll back.",
+    }
+    LOOPBACK_ONLY {
+        code: "loopback-only",
+        severity: Info,
+        title: "{member} refuses clients on other machines",
+        remedy: "Run `synod auth enable`, or require certificates. See docs/how-to/security.md.",
     }
     LEADERSHIP_DECLINED {
         code: "leadership-declined",

@@ -18,7 +18,7 @@ mod peers;
 mod progress;
 mod trends;
 
-pub use facts::{CertificateFile, Exhaustion, HostFacts, Unit};
+pub use facts::{CertificateFile, Exhaustion, Exposure, HostFacts, Unit};
 pub use findings::{ALL as FINDINGS, Kind};
 pub use peers::Report;
 pub use trends::Total;

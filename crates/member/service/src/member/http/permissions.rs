@@ -106,6 +106,9 @@ pub(super) fn refused(error: &AuthError, needed: &str) -> ApiError {
         }
         AuthError::AuthFailed => "the user name or the password is wrong: correct it",
         AuthError::InvalidToken => "the token is invalid or has expired: log in again",
+        AuthError::LoopbackOnly => {
+            return ApiError::new(StatusCode::FORBIDDEN, ErrorCode::PermissionDenied, error.to_string());
+        }
         _ => return denied(needed),
     };
     ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthenticated, why)

@@ -34,6 +34,7 @@ pub(super) struct Client {
     pub(super) member: usize,
     proof: Option<Proof>,
     address: Option<SocketAddr>,
+    needs_authentication: bool,
     /// Headers of its HTTP requests. Calls of etcd's API have the session too.
     headers: HeaderMap,
 }
@@ -53,6 +54,7 @@ impl Client {
             member: 0,
             proof: None,
             address: None,
+            needs_authentication: false,
             headers: HeaderMap::new(),
         }
         .at_leader()
@@ -77,6 +79,11 @@ impl Client {
     /// Returns the same client on the host with this IP address.
     pub(super) fn on_host(&self, address: &str) -> Client {
         Client { address: Some(SocketAddr::new(address.parse().expect("an address"), 1)), ..self.clone() }
+    }
+
+    /// Returns the same client on another machine, without a certificate.
+    pub(super) fn remote(&self) -> Client {
+        Client { needs_authentication: true, ..self.clone() }
     }
 
     pub(super) fn nobody(&self) -> Client {
@@ -150,7 +157,12 @@ impl Client {
     fn open(&self, request: Request) -> Call {
         let mut host = self.host();
         let address = self.address.or(host.caller.address);
-        let caller = Caller { proof: self.proof.clone(), address, ..host.caller.clone() };
+        let caller = Caller {
+            proof: self.proof.clone(),
+            address,
+            needs_authentication: self.needs_authentication,
+            ..host.caller.clone()
+        };
         let id = host.open(self.member, caller, request);
         host.pass(Duration::ZERO);
         Call { client: self.clone(), id }

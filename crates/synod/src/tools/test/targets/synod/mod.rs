@@ -96,6 +96,8 @@ impl Target for Synod {
         command.env("SYNOD_SEGMENT_SIZE", SEGMENT_SIZE);
         command.env("SYNOD_LISTEN_PEERS", peer.to_string()).env("SYNOD_LISTEN_CLIENTS", client.to_string());
         command.env("SYNOD_PEER_SECRET_FILE", data.with_file_name(PEER_SECRET));
+        // The clients are in another network namespace.
+        command.env("SYNOD_ALLOW_UNAUTHENTICATED", "true");
         command.envs(self.api_variable.map(|variable| (variable, nodes[node].extra.to_string())));
         command
     }
