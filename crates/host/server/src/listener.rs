@@ -110,6 +110,9 @@ impl Listener<Host> for ClientPorts {
                 Err(error) => return member.fail(Error::System { what: "a thread", error }),
             },
         });
+        if let Some(tls) = ports.iter().find_map(|open| open.port.tls.clone()) {
+            spawn_local(secure::follow_files(tls));
+        }
         for port in ports {
             spawn_local(accept_clients(host::handle(member), Rc::clone(&workers), port));
         }

@@ -8,6 +8,7 @@
 //! | `files.rs` | certificates, keys and revocation lists from PEM files |
 //! | `reload.rs` | configurations that follow changes of their files |
 //! | `port.rs` | the accepting side, with allowed names |
+//! | `revocation.rs` | the end of connections that a port would no longer accept |
 //! | `peers.rs`, `secret.rs` | connections between members, with certificates or with a shared secret |
 //! | `client.rs`, `outgoing.rs` | the dialling side, for this program's clients and for members |
 //! | `stream.rs` | a connection, with or without TLS |
@@ -25,6 +26,7 @@ pub mod outgoing;
 mod peers;
 mod port;
 mod reload;
+mod revocation;
 mod secret;
 mod stream;
 mod subject;
@@ -35,7 +37,8 @@ pub use client::{Client, ClientFiles, Identity, Protocol, dial, open};
 pub use files::{authority_validity, chain_validity};
 pub use options::{Security, TlsVersion};
 pub use peers::PeerTls;
-pub use port::{PortTls, accept, client_port};
+pub use port::{Accepting, PortTls, accept, client_port};
+pub use revocation::Presented;
 pub use secret::{KeyPair, SECRET_BYTES_MIN, read_secret};
 pub use stream::Stream;
 #[cfg(feature = "client")]

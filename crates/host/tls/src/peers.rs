@@ -6,6 +6,7 @@ use super::options::Security;
 use super::port::{AllowedNames, PortTls, accepting, files, unusable};
 use super::provider;
 use super::reload::Reloading;
+use super::revocation::Presented;
 use super::secret::{KeyPair, SharedKey};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -42,7 +43,9 @@ impl PeerTls {
         let ours = secret.to_owned();
         let theirs = secret.to_owned();
         Ok(PeerTls(Some(Both {
-            accepting: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&ours)?.accepting())?,
+            accepting: Reloading::new(vec![secret.to_owned()], move || {
+                Ok(SharedKey::read(&ours)?.accepting()?.into())
+            })?,
             dialling: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&theirs)?.dialling())?,
         })))
     }
@@ -53,7 +56,9 @@ impl PeerTls {
     /// The cryptography provider does not support the key.
     pub fn anonymous(seed: [u8; 32]) -> Result<PeerTls, TlsError> {
         Ok(PeerTls(Some(Both {
-            accepting: Reloading::new(Vec::new(), move || KeyPair::from_seed(&seed)?.accepting(None))?,
+            accepting: Reloading::new(Vec::new(), move || {
+                Ok(KeyPair::from_seed(&seed)?.accepting(None)?.into())
+            })?,
             dialling: Reloading::new(Vec::new(), move || KeyPair::from_seed(&seed)?.dialling(None))?,
         })))
     }
@@ -65,7 +70,15 @@ impl PeerTls {
 
     /// Returns the configuration for an incoming connection. Returns `None` without TLS.
     pub fn accepting(&self) -> Option<Arc<ServerConfig>> {
-        self.0.as_ref().map(|both| both.accepting.current())
+        self.0.as_ref().map(|both| Arc::clone(&both.accepting.current().config))
+    }
+
+    /// See [`PortTls::revoked`]. Another task must call [`PeerTls::accepting`] regularly.
+    pub async fn revoked(&self, presented: &Presented) -> Error {
+        match &self.0 {
+            Some(both) => both.accepting.revoked(presented).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Returns the configuration for an outgoing connection. Returns `None` without TLS.
@@ -165,7 +178,8 @@ mod tests {
         let key_file = write("key", key.serialize_pem());
         let trusted_ca_file = cert_file.clone();
         let theirs = Security { cert_file, key_file, trusted_ca_file, ..Security::default() };
-        let dial = |ours| handshake(dialling(&ours).expect("usable"), accepting(&theirs).expect("usable"));
+        let accepting = || Arc::unwrap_or_clone(accepting(&theirs).expect("usable").config);
+        let dial = |ours| handshake(dialling(&ours).expect("usable"), accepting());
         let refused = Err(ApplicationVerificationFailure.into());
         assert_eq!(dial(Security { allowed_cn: vec!["member".into()], ..theirs.clone() }), Ok(()));
         assert_eq!(dial(Security { allowed_cn: vec!["other".into()], ..theirs.clone() }), refused);

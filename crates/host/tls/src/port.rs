@@ -28,7 +28,22 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 
 /// TLS of a port that accepts connections.
-pub type PortTls = Reloading<ServerConfig>;
+pub type PortTls = Reloading<Accepting>;
+
+/// The configuration of a port, from one version of its files.
+#[derive(Debug)]
+pub struct Accepting {
+    /// The configuration for handshakes.
+    pub config: Arc<ServerConfig>,
+    /// Its verifier, if it trusts the certificates of authorities.
+    pub(crate) verifier: Option<Arc<dyn ClientCertVerifier>>,
+}
+
+impl From<ServerConfig> for Accepting {
+    fn from(config: ServerConfig) -> Accepting {
+        Accepting { config: Arc::new(config), verifier: None }
+    }
+}
 
 /// Maximum time for which the other side can read why its handshake failed.
 const FAREWELL: Duration = Duration::from_millis(500);
@@ -48,9 +63,9 @@ pub fn client_port(security: &Security) -> Result<Option<PortTls>, TlsError> {
     let protocols = [b"http/1.1".to_vec(), b"h2".to_vec()];
     let options = security.clone();
     let load = move || {
-        let mut config = accepting(&options)?;
-        config.alpn_protocols = protocols.to_vec();
-        Ok(config)
+        let mut loaded = accepting(&options)?;
+        Arc::make_mut(&mut loaded.config).alpn_protocols = protocols.to_vec();
+        Ok(loaded)
     };
     Reloading::new(files(security), load).map(Some)
 }
@@ -83,14 +98,15 @@ pub(crate) fn files(security: &Security) -> Vec<PathBuf> {
 }
 
 /// Loads the configuration of the accepting side.
-pub(crate) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
+pub(crate) fn accepting(security: &Security) -> Result<Accepting, TlsError> {
     let (Some(cert_file), Some(key_file)) = (&security.cert_file, &security.key_file) else {
         return Err(TlsError("cert-file and key-file are not set".to_owned()));
     };
     let builder = ServerConfig::builder_with_provider(security.provider())
         .with_protocol_versions(&security.versions())
         .map_err(|error| TlsError(error.to_string()))?;
-    let builder = match verifier(security)? {
+    let verifier = verifier(security)?;
+    let builder = match verifier.clone() {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
@@ -98,7 +114,7 @@ pub(crate) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
         .with_single_cert(certificates(cert_file)?, key(key_file)?)
         .map_err(|error| unusable(cert_file, key_file, &error))?;
     forbid_resumption(&mut config);
-    Ok(config)
+    Ok(Accepting { config: Arc::new(config), verifier })
 }
 
 /// Describes a certificate and a key that cannot be used together.

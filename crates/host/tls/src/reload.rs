@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, fs};
+use tokio::sync::watch;
 
 /// Minimum time between two checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +28,8 @@ pub struct Reloading<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
     state: Mutex<State<T>>,
+    /// Number of successful loads after the first one.
+    reloads: watch::Sender<u64>,
 }
 
 struct State<T> {
@@ -49,7 +52,7 @@ impl<T> Reloading<T> {
         let stamps = files.iter().map(|path| stamp(path)).collect();
         let current = Arc::new(load()?);
         let state = Mutex::new(State { current, stamps, checked: Instant::now() });
-        Ok(Reloading { files, load: Box::new(load), state })
+        Ok(Reloading { files, load: Box::new(load), state, reloads: watch::Sender::new(0) })
     }
 
     /// Returns the configuration for a new connection. If its files have changed, loads them first. If that
@@ -64,6 +67,7 @@ impl<T> Reloading<T> {
                 match (self.load)() {
                     Ok(loaded) => {
                         state.current = Arc::new(loaded);
+                        self.reloads.send_modify(|count| *count += 1);
                         tracing::info!("uses the changed TLS files for new connections");
                     }
                     Err(why) => tracing::warn!(
@@ -73,6 +77,11 @@ impl<T> Reloading<T> {
             }
         }
         Arc::clone(&state.current)
+    }
+
+    /// Returns the number of reloads. They happen only in [`Reloading::current`].
+    pub(crate) fn reloads(&self) -> watch::Receiver<u64> {
+        self.reloads.subscribe()
     }
 }
 

@@ -37,6 +37,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between two measurements of the round trip to each peer.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between two looks at the TLS files for peers.
+const TLS_FILES_POLL: Duration = Duration::from_secs(1);
 
 impl<S: Service> Runtime<S> {
     /// Measures the round trips to the peers and reads their clocks, for as long as the member runs.
@@ -51,14 +53,28 @@ impl<S: Service> Runtime<S> {
         }
     }
 
+    /// Looks for changed TLS files, forever. Otherwise only a new connection would notice a revocation.
+    pub(super) async fn follow_tls_files(self: Rc<Self>) {
+        while self.settings.peer_tls().accepting().is_some() {
+            sleep(TLS_FILES_POLL).await;
+        }
+    }
+
     /// Starts reading from a new connection.
     pub(crate) fn start_reading(self: &Rc<Self>, peer: NodeId, connection: &mut Connection) {
         let Some((read, buffer)) = connection.reader() else { return };
         let number = connection.number;
         let arriving = connection.arriving();
+        let presented = connection.presented.clone();
         let member = Rc::clone(self);
         let task = spawn_local(async move {
-            let why = member.read_frames(peer, number, &arriving, read, buffer).await;
+            let why = tokio::select! {
+                biased;
+                why = member.settings.peer_tls().revoked(&presented) => {
+                    Some(format!("its certificate is no longer accepted: {}", crate::tls::explain(&why)))
+                }
+                why = member.read_frames(peer, number, &arriving, read, buffer) => why,
+            };
             member.tell(Event::LinkDown { peer, connection: number, why });
         });
         connection.keep(task.abort_handle());

@@ -252,6 +252,7 @@ fn run<S: Service, D: Listener<S>>(
             });
             spawn_local(Rc::clone(&member).measure_lag());
             spawn_local(Rc::clone(&member).measure_round_trips());
+            spawn_local(Rc::clone(&member).follow_tls_files());
             spawn_local(stop_as_planned(Rc::clone(&member), Arc::clone(stop)));
             D::serve(&member, listener);
             let _ = ready.send(addresses);

@@ -12,6 +12,7 @@ use super::secure::{ReadHalf, WriteHalf, split};
 use crate::metrics::Histogram;
 use crate::os::{close_when_silent, close_when_stuck};
 use crate::task::lock;
+use crate::tls::Presented;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -39,6 +40,8 @@ pub struct Connection {
     pub(crate) key: u64,
     /// Incarnation of the peer, and its earlier starts.
     pub introduction: Introduction,
+    /// The peer's certificates.
+    pub(crate) presented: Presented,
     write: Arc<WriteHalf>,
     read: Option<(ReadHalf, FrameBuffer)>,
     /// The frame of which only a part has arrived, if any. The task that reads updates it.
@@ -56,11 +59,13 @@ impl Connection {
     pub(crate) fn new(met: Handshake) -> Connection {
         let Handshake { number, key, stream, mut buffer, theirs } = met;
         buffer.trust();
+        let presented = Presented::by(&stream);
         let (read, write) = split(stream);
         Connection {
             number,
             key,
             introduction: theirs.introduction,
+            presented,
             write: Arc::new(write),
             read: Some((read, buffer)),
             arriving: Rc::default(),

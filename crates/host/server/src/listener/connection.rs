@@ -8,7 +8,7 @@ use crate::net::{Admitted, Caller, ClientConnection, Metered};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_runtime::os::close_when_silent;
-use synod_runtime::tls::{PortTls, Stream};
+use synod_runtime::tls::{PortTls, Presented, Stream};
 use synod_service::member::Rejection;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -78,7 +78,12 @@ async fn serve_client(
     };
     let (stream, is_http2) = begun?;
     let caller = Caller::new(&stream, client, handle.config());
-    serve_api(handle, port.api, is_http2, stream, caller).await;
+    let presented = Presented::by(&stream);
+    tokio::select! {
+        biased;
+        () = Box::pin(secure::revoked(handle, port.tls.as_deref(), &presented, &caller)) => {}
+        () = serve_api(handle, port.api, is_http2, stream, caller.clone()) => {}
+    }
     Some(())
 }
 

@@ -4,20 +4,23 @@ use super::connection::speaks_http2;
 use crate::handle::Handle;
 use crate::net::grpc::{self, Accepted, Bounds};
 use crate::net::http1::{self, ApiError};
-use crate::net::{ClientConnection, policy};
+use crate::net::{Caller, ClientConnection, policy};
 use http::StatusCode;
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::error::ErrorCode;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
-use synod_runtime::tls::{self, PortTls, Stream};
+use synod_runtime::tls::{self, PortTls, Presented, Stream};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Time for which a client without TLS is told to use it.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between two looks at the files of the client port.
+const FILES_POLL: Duration = Duration::from_secs(1);
 /// First byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 /// Answer to a client without TLS.
@@ -25,7 +28,7 @@ const USE_TLS: &str = "this member accepts only TLS connections: use https:// in
 
 /// Performs the handshake with a client. Returns the connection, and true if the client speaks HTTP/2.
 async fn accept(tls: &PortTls, socket: TcpStream) -> io::Result<(Stream, bool)> {
-    let accepted = tls::accept(tls.current(), socket).await?;
+    let accepted = tls::accept(Arc::clone(&tls.current().config), socket).await?;
     let is_http2 = accepted.get_ref().1.alpn_protocol().is_some_and(|name| name == b"h2");
     Ok((Stream::Tls(Box::new(accepted.into())), is_http2))
 }
@@ -57,6 +60,22 @@ pub(super) async fn begin(
     };
     handle.clients().warnings.warn(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
     None
+}
+
+/// Waits until the port would no longer accept a client's certificate, and logs that.
+pub(super) async fn revoked(handle: &Handle, tls: Option<&PortTls>, presented: &Presented, caller: &Caller) {
+    let Some(tls) = tls else { return pending().await };
+    let why = tls::explain(&tls.revoked(presented).await);
+    let host = caller.address.map_or("an unknown address".to_owned(), |address| address.ip().to_string());
+    handle.clients().warnings.warn(NodeId(0), format!("closed a connection from {host}: TLS: {why}"));
+}
+
+/// Looks for changed files, forever. Otherwise only a new connection would notice a revocation.
+pub(super) async fn follow_files(tls: Arc<PortTls>) {
+    loop {
+        sleep(FILES_POLL).await;
+        tls.current();
+    }
 }
 
 /// Begins the connection of a client while the member has not started. Returns `None` as [`begin`] does.

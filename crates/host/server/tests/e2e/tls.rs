@@ -347,6 +347,57 @@ fn a_member_with_an_untrusted_or_revoked_certificate_takes_no_part() {
 }
 
 #[test]
+fn a_revocation_closes_the_open_connections_of_that_client_and_of_no_other() {
+    let secured = Secured::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let connect = |client: Client| {
+        let stream = runtime.block_on(dial(&secured.endpoint(), Some(&client), Protocol::Http2));
+        let (sender, connection) =
+            runtime.block_on(h2::client::handshake(stream.expect("TLS"))).expect("HTTP/2");
+        (sender, runtime.spawn(connection))
+    };
+    let (_stolen, closed) = connect(secured.good_client("stolen", 14));
+    let (mut good, _) = connect(secured.good_client("good", 15));
+
+    secured.authority.revoke(&secured.revoked, &[13, 14]);
+    runtime.block_on(async {
+        assert!(tokio::time::timeout(TIMEOUT, closed).await.is_ok(), "the connection stays open");
+        let request = http::Request::post("https://127.0.0.1/unknown").body(()).expect("a request");
+        let (response, _) = good.send_request(request, true).expect("the other connection is open");
+        response.await.expect("it is served");
+    });
+}
+
+#[test]
+fn a_revocation_cuts_the_links_of_a_running_member() {
+    let mut cluster = Cluster::stopped(3);
+    let folder = cluster.directory.path().to_owned();
+    let authority = Authority::new(&folder, "authority");
+    let lists = ["n1", "n2", "n3"].map(|name| folder.join(name).with_extension("crl"));
+    for ((config, list), serial) in cluster.configs.iter_mut().zip(&lists).zip(11_u64..) {
+        authority.revoke(list, &[]);
+        let (cert_file, key_file) =
+            authority.issue(&config.name, |params| params.serial_number = Some(serial.into()));
+        config.peer_transport_security = Security {
+            cert_file: Some(cert_file),
+            key_file: Some(key_file),
+            trusted_ca_file: Some(authority.file.clone()),
+            crl_file: Some(list.clone()),
+            ..Security::default()
+        };
+    }
+    (0..3).for_each(|i| cluster.up(i));
+    (0..3).for_each(|i| put_surely(&cluster.endpoint(i), "k", "v"));
+
+    // One of the others has dialled n2, and n2 has dialled the other one.
+    [&lists[0], &lists[2]].into_iter().for_each(|list| authority.revoke(list, &[12]));
+    until("n2 is cut off", || {
+        page(&cluster.endpoint(1), "/diagnosis")?.1.contains("no-quorum").then_some(())
+    });
+    put_surely(&cluster.endpoint(0), "k", "later");
+}
+
+#[test]
 fn members_with_a_shared_secret_replicate() {
     let mut cluster = Cluster::stopped(3);
     let secret = cluster.directory.path().join("secret");
