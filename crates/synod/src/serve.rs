@@ -1,5 +1,6 @@
 //! `synod serve`: runs one member, configured by flags, environment variables and a file.
 
+mod audit_file;
 mod background;
 mod environment;
 mod kubernetes;
@@ -13,7 +14,7 @@ pub use options::Options;
 
 pub use self::log::Logger;
 use crate::common::failure::{Done, Failure};
-use crate::common::runtime::{asked_to_stop, block_on};
+use crate::common::runtime::{asked_to_stop, block_on, on_hangup};
 use clap::{Args, Command};
 use std::io::Read;
 use std::path::PathBuf;
@@ -104,6 +105,8 @@ pub fn start(
 ) -> Done {
     let logger = Arc::new(Logger::open(&config)?);
     logger.install();
+    let rotated = Arc::clone(&logger);
+    on_hangup(move || rotated.reopen_audit());
     if let Some(notice) = crate::development_build::NOTICE {
         tracing::warn!("{notice}");
     }

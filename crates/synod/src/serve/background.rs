@@ -57,17 +57,6 @@ impl Background {
     }
 }
 
-impl Write for Background {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.send(bytes.to_vec()).map(|()| bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.finish();
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

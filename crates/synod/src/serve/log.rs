@@ -1,13 +1,12 @@
 //! Log and audit log of `synod serve`: the subscriber for the `tracing` events of its member.
 
+use super::audit_file::AuditFile;
 use super::background::Background;
 use crate::common::failure::Failure;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -30,7 +29,7 @@ pub struct Logger {
     output: Background,
     /// Number of messages that were not written, because nobody reads standard error.
     lost: AtomicU64,
-    audit: Option<Mutex<Box<dyn Write + Send>>>,
+    audit: Option<Mutex<AuditFile>>,
 }
 
 impl Logger {
@@ -55,13 +54,25 @@ impl Logger {
         tracing_subscriber::registry().with(targets).with(Events(Arc::clone(self))).init();
     }
 
+    /// Opens the audit log again if it was renamed or deleted.
+    pub fn reopen_audit(&self) {
+        let Some(file) = &self.audit else { return };
+        if let Err(error) = file.lock().unwrap_or_else(PoisonError::into_inner).follow_name() {
+            self.log(
+                Level::ERROR,
+                &format!("cannot reopen the audit log, so the old file stays in use: {error}"),
+            );
+        }
+    }
+
     /// Writes an event. The severity filters only the log, not the audit log.
     fn write(&self, event: &Event<'_>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
         if let Some(file) = self.audit.as_ref().filter(|_| event.metadata().target() == AUDIT_TARGET) {
-            let line = self.audit_line(&fields);
-            let written = file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
+            self.reopen_audit();
+            let written =
+                file.lock().unwrap_or_else(PoisonError::into_inner).append(self.audit_line(&fields));
             if let Err(error) = written {
                 self.log(Level::ERROR, &format!("cannot write the audit log: {error}"));
             }
@@ -89,7 +100,7 @@ impl Logger {
     pub fn finish(&self) {
         self.output.finish();
         if let Some(audit) = &self.audit {
-            let _ = audit.lock().unwrap_or_else(PoisonError::into_inner).flush();
+            audit.lock().unwrap_or_else(PoisonError::into_inner).finish();
         }
     }
 
@@ -158,18 +169,9 @@ fn now() -> String {
     humantime::format_rfc3339_millis(SystemTime::now()).to_string()
 }
 
-fn open_audit(path: &str) -> Result<Box<dyn Write + Send>, Failure> {
-    if path == "-" {
-        return Ok(Box::new(Background::start(io::stdout())));
-    }
-    let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
-    let file =
-        file.map_err(|error| Failure::Usage(format!("audit-log: {path} cannot be written: {error}")))?;
-    // Only files never block for long.
-    match file.metadata().is_ok_and(|metadata| metadata.is_file()) {
-        true => Ok(Box::new(file)),
-        false => Ok(Box::new(Background::start(file))),
-    }
+fn open_audit(path: &str) -> Result<AuditFile, Failure> {
+    AuditFile::open(path)
+        .map_err(|error| Failure::Usage(format!("audit-log: {path} cannot be written: {error}")))
 }
 
 #[cfg(test)]

@@ -79,6 +79,46 @@ fn changes_of_members_and_users_are_in_the_audit_log_without_secrets() {
     assert!(!logs.contains(token) && !logs.contains("hunter2"));
 }
 
+#[test]
+fn the_audit_log_follows_its_name_with_and_without_sighup() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [audit, rotated] = ["audit", "audit.1"].map(|name| folder.path().join(name));
+    let addresses = synod_server::local_addresses(2).expect("free ports");
+    let [peers, clients] = [0, 1].map(|i| addresses[i].to_string());
+    let member = Command::new(env!("CARGO_BIN_EXE_synod"))
+        .args(["serve", "--member", &format!("n1={peers},{clients}"), "--data-dir", "data"])
+        .args(["--audit-log", "audit"])
+        .current_dir(folder.path())
+        .stderr(Stdio::null())
+        .spawn();
+    let member = Running(member.expect("it starts"));
+    let until = |what: &str, is_done: &dyn Fn() -> bool| {
+        let begun = Instant::now();
+        while !is_done() {
+            assert!(begun.elapsed() < TIMEOUT, "not so: {what}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    let has = |file: &Path, role: &str| std::fs::read_to_string(file).is_ok_and(|text| text.contains(role));
+    let record = |role: &str| {
+        let body = json!({"name": role}).to_string();
+        let add = || exchange(&clients, &Method::POST, "/v3/auth/role/add", &[], &body);
+        until("the role is added", &|| add().is_ok_and(|answer| answer.status.is_success()));
+        until("it is recorded", &|| has(&audit, role));
+    };
+
+    record("first");
+    std::fs::rename(&audit, &rotated).expect("renamed");
+    let hangup = Command::new("sh").args(["-c", &format!("kill -HUP {}", member.0.id())]).status();
+    assert!(hangup.expect("a shell runs").success());
+    until("the file is created again", &|| audit.exists());
+    record("second");
+    assert!(has(&rotated, "first") && !has(&rotated, "second"));
+
+    std::fs::remove_file(&audit).expect("removed");
+    record("third");
+}
+
 /// The health check of the container image depends on this: a restart would not help such a member.
 #[test]
 fn the_status_of_a_member_that_waits_for_others_says_so_and_succeeds() {
