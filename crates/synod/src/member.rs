@@ -243,6 +243,9 @@ fn print_added(cluster: &Cluster, new: &New, added: &Added, verb: &'static str) 
     if members.iter().flat_map(|member| &member.peer_urls).any(|url| is_secure(url)) {
         println!("The members use TLS: start it with a certificate for peers, or with --peer-secret-file.");
     }
+    if members.iter().flat_map(|member| &member.client_urls).any(|url| is_secure(url)) {
+        println!("The clients use TLS: add the same options for them, or it refuses to start.");
+    }
     Ok(())
 }
 

@@ -143,6 +143,8 @@ impl Config {
             peer_secret_file: self.peer_secret_file.clone(),
             allows_plain_peers: self.allows_plain_peers,
             peer_auto_tls: self.peer_auto_tls,
+            protections: self.protections(),
+            allows_weaker_tls: self.allow_weaker_tls,
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             request_timeout: self.request_timeout,

@@ -82,6 +82,11 @@ pub struct Config {
     /// True if connections between members are encrypted even without certificates or a secret, like with
     /// etcd's `--peer-auto-tls`. Default off.
     pub peer_auto_tls: bool,
+    /// Flags of the TLS options in use that keep strangers from the data, without their dashes. New members
+    /// and later starts must have them too. Default none.
+    pub protections: Vec<String>,
+    /// True if the member starts even if it lacks such an option. Default off.
+    pub allows_weaker_tls: bool,
     /// Interval between heartbeats of an idle leader. Default 50 ms.
     pub heartbeat: Duration,
     /// Minimum election timeout. Each timeout is drawn at random between this value and twice this value. At
@@ -142,6 +147,8 @@ impl Default for Config {
             peer_transport_security: Security::default(),
             peer_secret_file: None,
             allows_plain_peers: false,
+            protections: Vec::new(),
+            allows_weaker_tls: false,
             peer_auto_tls: false,
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_secs(1),

@@ -1,6 +1,7 @@
 //! Admission of a blank data directory: runs [`synod_replica::bootstrap`] until the directory belongs to a
 //! member.
 
+use super::protection;
 use crate::config::Config;
 use crate::tls::PeerTls;
 use crate::transport::{Hello, PendingHandshakes, answer_as, apply};
@@ -106,9 +107,11 @@ async fn ask(
     loop {
         let asked = others.iter().map(|member| async {
             let answer = apply(tls, &member.peers, me, config.handshake_timeout()).await;
-            (member.name.clone(), answer)
+            let (answer, protections) = answer.unzip();
+            ((member.name.clone(), answer), protections.unwrap_or_default())
         });
-        let answers: Vec<(String, Option<Answer>)> = join_all(asked).await;
+        let (answers, protections): (Vec<(String, Option<Answer>)>, Vec<_>) =
+            join_all(asked).await.into_iter().unzip();
         let cluster = ClusterId::from_random(keys::random().map_err(random)?);
         match decide(me, &answers, cluster) {
             Decision::Found(charter) => {
@@ -125,7 +128,13 @@ async fn ask(
                 let member = NodeId(place as u64 + 1);
                 return Ok(Identity { charter, member, members: Vec::new(), log: LogState::New });
             }
-            Decision::Join(identity) => return Ok(identity),
+            Decision::Join(identity) => {
+                // The directory stays blank, but its key is admitted. So the same token works again.
+                for ((name, _), theirs) in answers.iter().zip(&protections).filter(|_| config.joins()) {
+                    protection::require(config, theirs, &format!("the member {name}"))?;
+                }
+                return Ok(identity);
+            }
             Decision::Refused(why) => {
                 return Err(Error::NotAdmitted { path: config.data_dir.clone(), why });
             }

@@ -14,7 +14,7 @@ use crate::transport::{
 use bytes::Bytes;
 use std::rc::Rc;
 use synod_protocols::{NodeId, Wire};
-use synod_replica::bootstrap::Applicant;
+use synod_replica::bootstrap::{Answer, Applicant};
 
 /// Verdict on a removed member.
 pub(super) const WAS_REMOVED: &str = "it was removed from the cluster";
@@ -61,7 +61,12 @@ pub(crate) async fn accept_peers<S: Service>(
     if kind == Kind::Application {
         let applicant = Applicant::from_bytes(body).map_err(|error| Refused::Reason(error.to_string()))?;
         let answer = member.answer_applicant(applicant).await;
-        send(&mut stream, Kind::Answer, &answer).await?;
+        let mut bytes = Vec::new();
+        put_frame(&mut bytes, Kind::Answer, |out| answer.encode(out));
+        if matches!(answer, Answer::Member { .. }) {
+            put_frame(&mut bytes, Kind::Answer, |out| member.settings.protections.encode(out));
+        }
+        stream.send_all(&bytes).await?;
         return Ok(None);
     }
     let theirs = match Hello::from_bytes(body) {

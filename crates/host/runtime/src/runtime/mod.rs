@@ -13,6 +13,7 @@
 //! | file | content |
 //! |---|---|
 //! | `running.rs`, `admission.rs` | a member's thread from start to end; admission of a blank data directory |
+//! | `protection.rs` | refusal of a start with weaker TLS options than before, or than the cluster has |
 //! | `event_loop.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
@@ -36,6 +37,7 @@ mod introduction;
 mod members;
 mod peer_calls;
 mod peers;
+mod protection;
 mod request_times;
 mod running;
 mod scrub;

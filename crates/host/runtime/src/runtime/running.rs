@@ -2,7 +2,7 @@
 
 use super::admission::{self, Waits};
 use super::watchdog::Watchdog;
-use super::{Listener, Runtime, Service};
+use super::{Listener, Runtime, Service, protection};
 use crate::Error;
 use crate::config::{Config, REQUEST_BYTES_MAX_MAX, Settings};
 use crate::keys::{random, random_number};
@@ -224,6 +224,7 @@ fn run<S: Service, D: Listener<S>>(
                     () = stop.planned.notified() => return Ok(Rc::new(RefCell::new(directory))),
                 }
             }
+            protection::keep(&config)?;
             let identity = directory.identity().expect("it belongs to a member now").clone();
             let service_config = Settings::new(service_config, identity.clone(), Arc::clone(&tls));
             let settings = Settings::new(config, identity, tls);

@@ -201,25 +201,35 @@ fn failed(error: io::Error) -> Refused {
 }
 
 /// Sends the application of a blank data directory to the member at `address`. Returns `None` if it is
-/// not running.
+/// not running. An admission comes with that member's [protections](crate::config::Config::protections).
 pub(crate) async fn apply(
     tls: &PeerTls,
     address: &str,
     applicant: &Applicant,
     limit: Duration,
-) -> Option<Answer> {
+) -> Option<(Answer, Vec<String>)> {
     let asked = async {
         let mut stream = connect(tls, TcpStream::connect(address).await?, address).await?;
         let mut bytes = MAGIC.to_vec();
         put_frame(&mut bytes, Kind::Application, |out| applicant.encode(out));
         stream.send_all(&bytes).await?;
-        expect(&mut stream, &mut FrameBuffer::default(), Kind::Answer).await
+        let mut buffer = FrameBuffer::default();
+        let body = expect(&mut stream, &mut buffer, Kind::Answer).await?;
+        let answer = Answer::from_bytes(body).map_err(|_| Refused::Closed)?;
+        if !matches!(answer, Answer::Member { .. }) {
+            return Ok((answer, Vec::new()));
+        }
+        match expect(&mut stream, &mut buffer, Kind::Answer).await {
+            // Members of release 0.1 send no second frame.
+            Err(Refused::Closed) => Ok((answer, Vec::new())),
+            body => Ok((answer, Wire::from_bytes(body?).map_err(|_| Refused::Closed)?)),
+        }
     };
     match within(limit, asked).await {
-        Ok(body) => Answer::from_bytes(body).ok(),
+        Ok(answered) => Some(answered),
         Err(Refused::Closed) => None,
         Err(Refused::Network(error)) if error.kind() == io::ErrorKind::ConnectionRefused => None,
-        Err(why) => Some(Answer::Later(format!("{address}: {why}"))),
+        Err(why) => Some((Answer::Later(format!("{address}: {why}")), Vec::new())),
     }
 }
 

@@ -98,6 +98,9 @@ options! {
             /// Serve other machines without a certificate while authentication is not enabled. Everybody who
             /// can connect is then an administrator, as in etcd. `synod etcd` always does so.
             allow_unauthenticated: bool = false, common, see("how-to/security.md#clients-on-other-machines");
+            /// Start without a TLS option that this member had at its last start, or that the cluster has
+            /// which it joins. It is needed only for that one start.
+            allow_weaker_tls: bool = false, see("how-to/security.md#giving-up-a-tls-option");
             /// Origins of web pages that may send requests, such as `https://example.org`.
             allow_origin: Vec<String> = Vec::new(),
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());

@@ -1,6 +1,34 @@
 //! TLS options. The client port and the peer port have the same keys, each in a table of its own.
 
+use super::Config;
 use super::declaration::{Builder, Declaration};
+use synod_runtime::tls::Security;
+
+impl Config {
+    /// Returns the flags of the options in use that keep strangers from the data. Members exchange and store
+    /// these names, so they must not change.
+    pub(super) fn protections(&self) -> Vec<String> {
+        let has_names = |it: &Security| !it.allowed_cn.is_empty() || !it.allowed_hostname.is_empty();
+        let clients = &self.client_transport_security;
+        let peers = &self.peer_transport_security;
+        // The files alone may be there only for connections to other systems.
+        let has_tls = self.client_urls().iter().any(|url| url.has_tls);
+        let has_mtls = has_tls && clients.trusted_ca_file.is_some();
+        let all = [
+            ("cert-file", has_tls),
+            ("trusted-ca-file", has_mtls),
+            ("client-crl-file", has_mtls && clients.crl_file.is_some()),
+            ("client-cert-allowed-cn or --client-cert-allowed-hostname", has_mtls && has_names(clients)),
+            (
+                "peer-cert-file or --peer-secret-file",
+                peers.cert_file.is_some() || self.peer_secret_file.is_some(),
+            ),
+            ("peer-crl-file", peers.crl_file.is_some()),
+            ("peer-cert-allowed-cn or --peer-cert-allowed-hostname", has_names(peers)),
+        ];
+        all.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name.to_owned()).collect()
+    }
+}
 
 /// Declares fields of the runtime's `Security` for both ports. The flags follow etcd's irregular names.
 macro_rules! for_both_ports {

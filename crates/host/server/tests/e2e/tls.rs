@@ -443,6 +443,70 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     server.stop().expect("it stops");
 }
 
+/// Returns the given options without each of their protections, and the flag of the missing one.
+fn weakened(full: &Security) -> [(Security, &'static str); 3] {
+    [
+        (Security::default(), "--cert-file"),
+        (Security { trusted_ca_file: None, crl_file: None, ..full.clone() }, "--trusted-ca-file"),
+        (Security { crl_file: None, ..full.clone() }, "--client-crl-file"),
+    ]
+}
+
+#[test]
+fn a_new_member_needs_the_protections_of_its_cluster() {
+    let secured = Secured::start();
+    let admin = secured.good_client("admin", 12);
+    let old = &secured.cluster.configs[0];
+    let mut new = configs(secured.cluster.directory.path(), 2).remove(1);
+    let (token, digest) = synod_server::new_token().expect("random numbers");
+    new.join = vec![new.members[1].clone()];
+    new.members = old.members.clone();
+    new.token = Some(token);
+    let request = pb::MemberAddRequest {
+        peer_urls: vec![format!("http://{}", new.peer_address())],
+        is_learner: true,
+        name: new.name.clone(),
+        token_digest: digest.to_vec().into(),
+        ..Default::default()
+    };
+    let method = "/etcdserverpb.Cluster/MemberAdd";
+    until("it is added", || call_with::<()>(&secured.endpoint(), &admin, method, &request).ok());
+    let start = |client_transport_security: &Security| {
+        let config = Config { client_transport_security: client_transport_security.clone(), ..new.clone() };
+        once_ports_are_free(|| Server::start(config.clone())).expect("it applies")
+    };
+
+    for (weaker, missing) in weakened(&old.client_transport_security) {
+        let server = start(&weaker);
+        until("it stops", || (!server.is_running()).then_some(()));
+        let refused = server.wait().expect_err("it is refused");
+        assert!(matches!(refused, Error::Config(_)) && refused.to_string().contains(missing), "{refused}");
+    }
+    let server = start(&old.client_transport_security);
+    until("the same token admits it", || server.has_been_ready().then_some(()));
+}
+
+#[test]
+fn a_restart_gives_up_a_protection_only_when_it_is_told_to() {
+    let mut secured = Secured::start();
+    secured.good_client("good", 12);
+    let cluster = &mut secured.cluster;
+    cluster.down(0);
+    for (weaker, missing) in weakened(&cluster.configs[0].client_transport_security) {
+        cluster.configs[0].client_transport_security = weaker;
+        let refused = cluster.try_up(0).expect_err("it is refused");
+        assert!(matches!(refused, Error::Config(_)) && refused.to_string().contains(missing), "{refused}");
+    }
+
+    cluster.configs[0].client_transport_security = Security::default();
+    for is_told in [true, false] {
+        cluster.configs[0].allow_weaker_tls = is_told;
+        cluster.up(0);
+        put_surely(&cluster.endpoint(0), "k", "v");
+        cluster.down(0);
+    }
+}
+
 #[test]
 fn consuls_port_requires_the_same_certificates() {
     let secured = Secured::with(crate::consul::open_ports);
