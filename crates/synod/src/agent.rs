@@ -26,6 +26,9 @@ its heartbeats and for DNS. See docs/reference/consul.md.
 On SIGTERM or SIGINT the agent leaves the catalog, which frees its locks. On
 SIGHUP it exits without leaving, and loses nothing if it is back within 10 s.";
 
+/// Beginning of the name of the default data directory.
+const DIR_PREFIX: &str = "agent-";
+
 /// Options of `synod agent`.
 #[derive(Args, Debug)]
 pub struct Agent {
@@ -74,9 +77,11 @@ pub struct Agent {
 pub fn run(options: Agent) -> Done {
     let node = options.node.map_or_else(host_name, Ok)?;
     // Several agents may run in one directory.
-    let default_dir = format!("agent-{node}-{}.data", options.listen_consul).replace([':', '/'], "-");
+    let suffix = format!("-{}.data", options.listen_consul).replace([':', '/'], "-");
+    let default_dir = format!("{DIR_PREFIX}{node}{suffix}").replace([':', '/'], "-");
     let config = AgentConfig {
         members: options.join,
+        former_data_dirs: if options.data_dir.is_none() { default_dirs(&suffix) } else { Vec::new() },
         data_dir: options.data_dir.unwrap_or(default_dir.into()),
         node,
         advertise: options.advertise,
@@ -105,6 +110,13 @@ pub fn run(options: Agent) -> Done {
         AgentError::Directory { .. } | AgentError::File { .. } => Failure::Storage(why.to_string()),
         _ => Failure::Usage(why.to_string()),
     })
+}
+
+/// Returns the default data directories of all nodes that have listened at the same address.
+fn default_dirs(suffix: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(".").into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.starts_with(DIR_PREFIX) && name.ends_with(suffix)).map(PathBuf::from).collect()
 }
 
 fn host_name() -> Result<String, Failure> {

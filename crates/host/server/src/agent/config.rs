@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
-use synod_consul::agent::DamagedFile;
+use synod_consul::agent::FileError;
 use synod_consul::api::relayed;
 use synod_consul::{Agent, Key};
 use synod_runtime::tls::{ClientFiles, TlsError};
@@ -16,6 +16,9 @@ pub struct AgentConfig {
     pub members: Vec<String>,
     /// Directory for the registrations, and for the addresses of all members.
     pub data_dir: PathBuf,
+    /// Directories that this agent would have used under another name of its node. It refuses to begin a new
+    /// `data_dir` while one of them has registrations, and no agent runs there.
+    pub former_data_dirs: Vec<PathBuf>,
     /// Name of the node.
     pub node: String,
     /// Address of the node. By default, the one from which this machine reaches the members.
@@ -68,9 +71,9 @@ pub enum AgentError {
         /// The system's error.
         source: io::Error,
     },
-    /// The agent's file is invalid.
+    /// The agent's file is invalid, or belongs to another node.
     #[error(
-        "Cannot read {}: {source}. To start without its registrations, move it away. Applications must then \
+        "Cannot use {}: {source}. To start without its registrations, move it away. Applications must then \
          register again.",
         path.display()
     )]
@@ -78,7 +81,7 @@ pub enum AgentError {
         /// The file.
         path: PathBuf,
         /// The reason.
-        source: DamagedFile,
+        source: FileError,
     },
     /// A certificate or a key cannot be used.
     #[error(transparent)]

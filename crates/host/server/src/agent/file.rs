@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use synod_consul::agent::{AgentFile, Runner, Start};
+use synod_consul::agent::{AgentFile, FileError, Runner, Start};
 use synod_storage::{create_private, sync_directory, sync_parents};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -59,6 +59,16 @@ impl Store {
         written
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(|source| AgentError::Directory { path: self.directory.clone(), source })
+    }
+}
+
+/// Refuses to abandon the registrations in a directory that the agent has used under another name.
+pub(super) fn check_former(directory: &Path, start: Start) -> Result<(), AgentError> {
+    let path = directory.join(NAME);
+    let is_unused = File::open(directory).is_ok_and(|lock| lock.try_lock_shared().is_ok());
+    match AgentFile::open(fs::read(&path).ok().filter(|_| is_unused).map(Bytes::from), start) {
+        Err(source @ FileError::OtherNode(_)) => Err(AgentError::File { path, source }),
+        _ => Ok(()),
     }
 }
 

@@ -97,6 +97,9 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         key: Key(RandomState::new().hash_one(())),
         seeds: seeds.clone(),
     };
+    if !config.data_dir.exists() {
+        config.former_data_dirs.iter().try_for_each(|former| file::check_former(former, start.clone()))?;
+    }
     let (store, file) = Store::open(&config.data_dir, start)?;
     // The address must be the same after a restart, so the learned members count only as a last resort.
     let identify =

@@ -121,6 +121,28 @@ fn a_restarted_agent_runs_the_checks_that_were_registered_before() {
 }
 
 #[test]
+fn a_renamed_agent_refuses_its_old_directory_and_a_new_one_beside_it() {
+    let cluster = Cluster::with(1, open_ports);
+    let agent = Agent::start(&cluster, |_| {});
+    agent.put("agent/service/register", json!({"Name": "db"}));
+    let renamed = AgentConfig { node: "renamed".to_owned(), ..agent.config.clone() };
+    let beside = AgentConfig {
+        data_dir: renamed.data_dir.with_extension("renamed"),
+        former_data_dirs: vec![renamed.data_dir.clone()],
+        ..renamed.clone()
+    };
+
+    let agent = agent.restart(Stop::Leave, || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        for config in [renamed, beside] {
+            let refused = runtime.block_on(agent::run(config, async { Stop::Restart })).expect_err("refused");
+            assert!(refused.to_string().contains("--node app"), "{refused}");
+        }
+    });
+    agent.await_dns(ResponseCode::NoError);
+}
+
+#[test]
 fn a_restart_keeps_the_sessions_and_leaving_keeps_only_the_registrations() {
     let cluster = Cluster::with(1, open_ports);
     let count = |path| surely(&cluster.configs[0], "GET", path, &Value::Null).json().as_array().map(Vec::len);

@@ -46,22 +46,31 @@ pub struct AgentFile {
 
 wire_format!(struct AgentFile { node, boot, key, seeds, directory, is_handed_over, is_leaving, registry, critical });
 
-/// The content of an [`AgentFile`] is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is damaged, or from a later release")]
-pub struct DamagedFile;
+/// Reason why an agent cannot start with an [`AgentFile`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FileError {
+    /// The content is invalid.
+    #[error("it is damaged, or from a later release")]
+    Damaged,
+    /// It has registrations of the node with this name. Only an operator knows if the machine was renamed, or
+    /// was made from the image of another one.
+    #[error(
+        "it has the registrations of the node {0:?}. If that is this machine, keep its name with --node {0}"
+    )]
+    OtherNode(String),
+}
 
 impl AgentFile {
     /// Returns the state for a start, from the content of the file if there is one.
     ///
     /// # Errors
-    /// The content is invalid.
-    pub fn open(content: Option<Bytes>, start: Start) -> Result<AgentFile, DamagedFile> {
+    /// The content is invalid, or has the registrations of another node.
+    pub fn open(content: Option<Bytes>, start: Start) -> Result<AgentFile, FileError> {
         let Start { node, boot, key, seeds } = start;
-        let found = content.map(decode).transpose()?;
-        // The file of another node comes from the image of another machine.
-        let Some(old) = found.filter(|old| old.node.eq_ignore_ascii_case(&node)) else {
-            return Ok(AgentFile { node, boot, key, seeds, ..AgentFile::default() });
+        let old = match content.map(decode).transpose()? {
+            Some(old) if old.node.eq_ignore_ascii_case(&node) => old,
+            Some(old) if !old.registry.0.is_empty() => return Err(FileError::OtherNode(old.node)),
+            _ => return Ok(AgentFile { node, boot, key, seeds, ..AgentFile::default() }),
         };
 
         let keeps_key = old.boot == boot && !old.is_leaving;
@@ -107,11 +116,11 @@ impl AgentFile {
     }
 }
 
-fn decode(content: Bytes) -> Result<AgentFile, DamagedFile> {
+fn decode(content: Bytes) -> Result<AgentFile, FileError> {
     let (checksum, body) =
-        content.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or(DamagedFile)?;
+        content.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or(FileError::Damaged)?;
     if u32::from_be_bytes(*checksum) != crc32fast::hash(body) {
-        return Err(DamagedFile);
+        return Err(FileError::Damaged);
     }
-    AgentFile::from_bytes(content.slice_ref(body)).map_err(|_| DamagedFile)
+    AgentFile::from_bytes(content.slice_ref(body)).map_err(|_| FileError::Damaged)
 }

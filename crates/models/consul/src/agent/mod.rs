@@ -32,7 +32,7 @@ mod runner;
 
 pub(crate) use checks::REPORTS_BYTES_MAX;
 pub use checks::{ProbeRequest, ProbeResult, RunId};
-pub use file::{AgentFile, DamagedFile, Start};
+pub use file::{AgentFile, FileError, Start};
 pub use heartbeat::{Acknowledgement, Directory, Heartbeat, Inventory, ListedCheck, ListedService, Standing};
 pub use members::{Contact, Timing};
 pub(crate) use registry::PUBLICATION_BYTES_MAX;

@@ -4,7 +4,7 @@ use super::*;
 use std::collections::BTreeMap;
 use synod_auth::Names;
 use synod_consul::agent::{
-    Acknowledgement, AgentFile, DamagedFile, Directory, Heartbeat, HeartbeatResult, ProbeResult,
+    Acknowledgement, AgentFile, Directory, FileError, Heartbeat, HeartbeatResult, ProbeResult,
     PublicationResult, Runner, Start, Timing, Token, Work,
 };
 use synod_consul::{Grants, Index, Permissions, Refusal, Status, dns};
@@ -303,11 +303,13 @@ fn another_machine_gets_the_name_of_a_failed_node_but_nothing_on_it() {
 }
 
 #[test]
-fn a_machine_from_the_image_of_another_has_none_of_its_services() {
-    let mut fleet = Fleet::with_web(tcp());
-    let file = fleet.kill();
-    fleet.start("::a", "clone", file, "second");
-    assert!(fleet.listed("web").is_empty());
+fn an_agent_with_another_name_neither_takes_nor_discards_the_registrations_of_its_file() {
+    let open = |mut fleet: Fleet| {
+        let start = Start { node: "b".into(), boot: "second".into(), key: Key(0), seeds: Vec::new() };
+        AgentFile::open(fleet.kill(), start).err()
+    };
+    assert_eq!(open(Fleet::with_web(tcp())), Some(FileError::OtherNode("a".into())));
+    assert_eq!(open(Fleet::new()), None);
 }
 
 #[test]
@@ -634,6 +636,9 @@ fn any_damage_of_the_file_is_reported() {
     for position in 0..content.len() {
         let mut flipped = content.to_vec();
         flipped[position] ^= 1;
-        assert_eq!([open(flipped), open(content[..position].to_vec())], [Some(DamagedFile); 2]);
+        assert_eq!(
+            [open(flipped), open(content[..position].to_vec())],
+            [const { Some(FileError::Damaged) }; 2]
+        );
     }
 }
