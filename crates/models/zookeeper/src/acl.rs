@@ -56,6 +56,12 @@ impl StoredAcl {
         }
     }
 
+    /// Returns the digests to which it grants one of the `permissions`.
+    pub(crate) fn digests(&self, permissions: i32) -> Vec<Id> {
+        let granting = self.entries().into_iter().filter(|entry| entry.permissions & permissions != 0);
+        granting.map(|entry| entry.id).filter(|id| id.scheme == "digest").collect()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }

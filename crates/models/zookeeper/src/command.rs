@@ -2,7 +2,7 @@
 
 use crate::acl::{Caller, entry_bytes};
 use crate::limits::{Limit, Limits};
-use crate::protocol::{Acl, ErrorCode, Response, SessionId, Stat, Zxid};
+use crate::protocol::{Acl, ErrorCode, Id, Response, SessionId, Stat, Zxid};
 use bytes::Bytes;
 use synod_protocols::{DecodeError, Wire, wire_format};
 use synod_replica::leases::LeaseTerm;
@@ -35,7 +35,7 @@ pub enum Command {
     Write {
         /// The connection.
         attachment: Attachment,
-        /// Its identities.
+        /// Its identities, with only those digests that an ACL needs.
         caller: Caller,
         /// Revision of the users that admitted it.
         users_revision: Option<u64>,
@@ -153,6 +153,8 @@ pub struct Written {
     pub result: Result<Response, ErrorCode>,
     /// The limit that has refused the write, if any.
     pub limit: Option<Limit>,
+    /// If an ACL has denied the write, the digests to which it grants that permission.
+    pub permitted_digests: Vec<Id>,
 }
 
 /// Reason why a step of an import has changed nothing.

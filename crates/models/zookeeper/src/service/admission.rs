@@ -2,11 +2,14 @@
 //!
 //! Credentials follow the handshake, so an unknown client has a session for a short time. It can only log in.
 //! After each change of users or roles, a connection is checked again before it receives anything more.
+//!
+//! A digest is a fast hash of a password, so it is *withheld* from the log until an ACL needs it: until a
+//! write puts it into one, or is denied by one that names it. That write is then proposed again.
 
 use super::{Access, Client, ConnectionId, Login, Output, Turn};
 use crate::acl::{Caller, digest_id};
 use crate::limits::Limit;
-use crate::protocol::{ErrorCode, Id};
+use crate::protocol::{Acl, ErrorCode, Id, Request};
 use crate::sasl;
 use crate::tree::Failure;
 use base64::Engine;
@@ -25,6 +28,8 @@ pub(super) const SASL_FAILED: &str =
 #[derive(Debug)]
 pub(super) struct Admission {
     pub(super) caller: Caller,
+    /// The digests of `caller` that no ACL has needed yet.
+    withheld: Vec<Id>,
     access: Access,
     check: Check,
     /// Digests of the logins that the host knows.
@@ -68,6 +73,7 @@ impl Admission {
             STANDARD.encode(Sha1::new().chain_update("nonce").chain_update(client.password).finalize());
         Admission {
             caller,
+            withheld: Vec::new(),
             sasl: Sasl::Unused { nonce },
             access: Access::Denied,
             check: Check::None,
@@ -77,6 +83,29 @@ impl Admission {
 
     pub(super) fn is_denied(&self) -> bool {
         self.access == Access::Denied
+    }
+
+    /// True if a denial may be wrong, because the log lacks one of the connection's digests.
+    pub(super) fn withholds_digests(&self) -> bool {
+        !self.withheld.is_empty() && !self.caller.is_super
+    }
+
+    /// Stops withholding the digests if a request puts them into an ACL.
+    pub(super) fn disclose_for(&mut self, request: &Request) {
+        if grants_to_caller(request) {
+            self.withheld.clear();
+        }
+    }
+
+    /// Returns the identities for a command.
+    pub(super) fn disclosed(&self) -> Caller {
+        let ids = self.caller.ids.iter().filter(|id| !self.withheld.contains(id)).cloned().collect();
+        Caller { ids, is_super: self.caller.is_super }
+    }
+
+    /// Stops withholding the digests that an ACL names. Returns true if there was one.
+    pub(super) fn disclose(&mut self, named: &[Id]) -> bool {
+        self.withheld.extract_if(.., |id| named.contains(id)).count() > 0
     }
 
     pub(super) fn is_revoked(&self) -> bool {
@@ -133,6 +162,7 @@ impl Admission {
         if scheme == "digest" && !self.caller.ids.contains(&id) {
             self.caller.is_super |= turn.config.super_user.as_ref() == Some(&id);
             self.caller.ids.push(id.clone());
+            self.withheld.push(id.clone());
         }
         // A verification is slow, so an admitted client must ask for it.
         if turn.users_revision.is_some()
@@ -188,5 +218,16 @@ impl Admission {
 
     fn has(&self, scheme: &str) -> bool {
         self.caller.ids.iter().any(|id| id.scheme == scheme)
+    }
+}
+
+/// True if a request has an ACL with the scheme `auth`, which stands for all identities of its caller.
+fn grants_to_caller(request: &Request) -> bool {
+    let has_auth = |acl: &[Acl]| acl.iter().any(|entry| entry.id.scheme == "auth");
+    match request {
+        Request::Create(create) => has_auth(&create.acl),
+        Request::SetAcl { acl, .. } => has_auth(acl),
+        Request::Multi(operations) => operations.iter().any(grants_to_caller),
+        _ => false,
     }
 }

@@ -8,7 +8,7 @@ use crate::acl::{Caller, StoredAcl};
 use crate::limits::{Limit, Limits};
 use crate::path;
 use crate::protocol::{
-    ANY_VERSION, Acl, Create, CreateForm, ErrorCode, Event, EventKind, Request, Response, SessionId, Zxid,
+    ANY_VERSION, Acl, Create, CreateForm, ErrorCode, Event, EventKind, Id, Request, Response, SessionId, Zxid,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,8 @@ pub(super) struct Draft<'a> {
     acl_bytes: usize,
     /// The permissions that ACLs have granted. A multi would otherwise decode a large one again and again.
     granted: BTreeSet<(i32, StoredAcl)>,
+    /// See [`Written::permitted_digests`](crate::Written::permitted_digests).
+    pub(super) permitted_digests: Vec<Id>,
 }
 
 /// The sender of a write, with the limits of its member.
@@ -71,6 +73,7 @@ impl<'a> Draft<'a> {
             timed_nodes: 0,
             acl_bytes: 0,
             granted: BTreeSet::new(),
+            permitted_digests: Vec::new(),
         }
     }
 
@@ -246,7 +249,9 @@ impl<'a> Draft<'a> {
         self.acl_bytes += node.acl.bytes();
         // A denial ends the draft.
         if node.acl.bytes() > 0 && self.granted.insert((permission, node.acl.clone())) {
-            caller.require(permission, &node.acl)?;
+            caller
+                .require(permission, &node.acl)
+                .inspect_err(|_| self.permitted_digests = node.acl.digests(permission))?;
         }
         Ok(node)
     }

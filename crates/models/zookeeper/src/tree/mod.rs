@@ -318,7 +318,7 @@ impl Tree {
                     continue;
                 }
             };
-            all.push(Written { zxid: self.zxid(), result, limit: None });
+            all.push(self.written(result));
         }
         Ok(all)
     }
@@ -334,7 +334,7 @@ impl Tree {
         let result = match request {
             Request::Close => {
                 self.end_session(context, writer.session)?;
-                return Ok(Written { zxid: self.zxid(), result: Ok(Response::Empty), limit: None });
+                return Ok(self.written(Ok(Response::Empty)));
             }
             Request::Multi(operations) => {
                 let count = operations.len();
@@ -348,6 +348,7 @@ impl Tree {
                                 zxid,
                                 result: Ok(results.unwrap_or(Response::Empty)),
                                 limit,
+                                permitted_digests: draft.permitted_digests,
                             });
                         }
                         (_, result) => results.extend(context.is_answered.then_some(result)),
@@ -357,10 +358,20 @@ impl Tree {
             }
             request => draft.execute(writer, request),
         };
+        let permitted_digests = std::mem::take(&mut draft.permitted_digests);
         if result.is_ok() {
             self.store(draft.finish());
         }
-        Ok(Written { zxid: self.zxid(), limit: limit_of(&result), result: separate(result)? })
+        Ok(Written {
+            zxid: self.zxid(),
+            limit: limit_of(&result),
+            result: separate(result)?,
+            permitted_digests,
+        })
+    }
+
+    fn written(&self, result: Result<Response, ErrorCode>) -> Written {
+        Written { zxid: self.zxid(), result, limit: None, permitted_digests: Vec::new() }
     }
 }
 

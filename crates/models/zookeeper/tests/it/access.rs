@@ -33,6 +33,37 @@ fn only_readers_get_events_and_only_administrators_see_digests() {
     assert_eq!(seen, ["Data /", "u:x", "ok", &digest_id(b"u:p").name]);
 }
 
+fn is_in_log(member: &Member, credential: &str) -> bool {
+    let digest = digest_id(credential.as_bytes()).name;
+    member.log.iter().any(|command| String::from_utf8_lossy(command).contains(&digest))
+}
+
+#[test]
+fn a_digest_reaches_the_log_only_if_an_acl_names_it() {
+    let mut member = Member::new();
+    let [owner, other] = [(); 2].map(|()| member.connect());
+    assert_eq!(member.run(owner, &[login("u:p"), create("/a", 0), set("/a", "1")]), ["ok", "/a", "ok"]);
+    assert!(!is_in_log(&member, "u:p"));
+
+    member.run(owner, &[protect("/a", &[(Acl::ALL, "auth", "")])]);
+    assert_eq!(member.run(other, &[login("u:other"), set("/a", "2"), set("/", "")]), ["ok", DENIED, "ok"]);
+    assert!(is_in_log(&member, "u:p") && !is_in_log(&member, "u:other"));
+}
+
+#[test]
+fn pipelined_writes_keep_their_order_when_one_needs_a_withheld_digest() {
+    for first in [create("/a/b", 0), Request::Multi(vec![create("/a/b", 0)])] {
+        let mut member = Member::new();
+        let [owner, writer] = [(); 2].map(|()| member.connect());
+        member.run(writer, &[login("u:p"), login("v:unused"), create("/a", 0)]);
+        // The ACL changes while the writes are on their way.
+        member.send(owner, &[protect("/a", &[(Acl::ALL, "digest", &digest_id(b"u:p").name)])]);
+        let seen = member.run(writer, &[first, create("/a/b/c", 0), set("/a", "1"), get("/a")]);
+        assert_eq!(seen[1..], ["/a/b/c", "ok", "1"]);
+        assert!(!is_in_log(&member, "v:unused"));
+    }
+}
+
 #[test]
 fn an_anonymous_client_can_do_nothing_and_loses_its_session() {
     let mut member = Member::new();

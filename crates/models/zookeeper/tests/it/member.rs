@@ -23,6 +23,8 @@ pub(crate) struct Member {
     /// Number of steps of all connections.
     pub(crate) steps: usize,
     pub(crate) submitted: VecDeque<(Token, ReplicaRequest)>,
+    /// The commands that were applied.
+    pub(crate) log: Vec<Bytes>,
     pub(crate) closed: BTreeMap<ConnectionId, &'static str>,
     pub(crate) refused: Vec<Limit>,
     pub(crate) unread: BTreeMap<ConnectionId, BytesMut>,
@@ -45,6 +47,7 @@ impl Member {
             has_room: true,
             steps: 0,
             submitted: VecDeque::new(),
+            log: Vec::new(),
             closed: BTreeMap::new(),
             refused: Vec::new(),
             unread: BTreeMap::new(),
@@ -166,6 +169,7 @@ impl Member {
 
     pub(crate) fn apply(&mut self, command: Bytes) -> Applied {
         self.context.cluster.users_revision = self.conditions.users_revision;
+        self.log.push(command.clone());
         let applied = self.tree.apply(&self.context, command).expect("a readable state");
         self.tree.commit().expect("memory does not fail");
         applied

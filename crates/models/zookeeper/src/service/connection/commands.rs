@@ -23,14 +23,16 @@ impl Connection {
     /// fits.
     pub(super) fn propose_writes(&mut self, has_room: bool, turn: &mut Turn<'_>) {
         let lookups_max = if has_room { self.lookups_max } else { 0 };
-        let count = self.batch_len(lookups_max, turn);
+        // No later request may run before a denied write has had its second attempt.
+        let count = if self.admission.withholds_digests() { 1 } else { self.batch_len(lookups_max, turn) };
         let frames = Vec::from_iter(self.queue.iter().take(count).map(|queued| queued.frame.clone()));
-        if frames.iter().any(|frame| Request::decode(frame.clone()).is_err()) {
-            return self.close(MALFORMED);
+        for frame in &frames {
+            let Ok((_, request)) = Request::decode(frame.clone()) else { return self.close(MALFORMED) };
+            self.admission.disclose_for(&request);
         }
 
         let attachment = self.attachment.expect("requests run after the handshake");
-        let caller = self.admission.caller.clone();
+        let caller = self.admission.disclosed();
         let users_revision = turn.users_revision;
         let limits = turn.config.limits;
         let command = Command::Write { attachment, caller, users_revision, limits, frames };
@@ -40,7 +42,9 @@ impl Connection {
 
     /// Takes the results of a command with `count` requests. If it has ended early, the next ones are
     /// shorter, so that the same writes do not fill the log again and again.
-    pub(super) fn on_written(&mut self, count: usize, written: Vec<Written>) {
+    pub(super) fn on_written(&mut self, count: usize, mut written: Vec<Written>) {
+        // Such a write has had no effect. It stays in the queue, and is proposed again with the digest.
+        written.pop_if(|last| self.admission.disclose(&last.permitted_digests));
         self.lookups_max = if written.len() < count {
             self.queue.iter().take(written.len()).filter(|queued| opcode::is_lookup(queued.opcode)).count()
         } else {

@@ -265,7 +265,7 @@ impl Client {
         };
         // A reply does not name its limit.
         let limit = request.is_write().then(|| ledger.written(xid)?.limit).flatten();
-        let reply = Written { zxid, result, limit };
+        let reply = Written { zxid, result, limit, permitted_digests: Vec::new() };
         let seen = std::mem::replace(&mut self.handshake.last_zxid, zxid);
         ensure(zxid >= seen, "order", || {
             format!("{request:?} is answered at {zxid}, after a reply at {seen}")
