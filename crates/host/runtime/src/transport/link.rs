@@ -422,12 +422,14 @@ mod tests {
         tune(&socket, TIMEOUT).expect("options");
         let (stream, _) = listener.accept().expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        let socket = Stream::Plain(socket);
         let mut link = Link::new(NodeId(2), TIMEOUT);
         link.connect(Some(Connection {
             number: 1,
             key: 1,
             introduction: Introduction::default(),
-            write: Arc::new(split(Stream::Plain(socket)).1),
+            presented: Presented::by(&socket),
+            write: Arc::new(split(socket).1),
             read: None,
             arriving: Rc::default(),
             tunnels: HashMap::new(),

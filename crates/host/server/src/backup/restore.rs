@@ -20,6 +20,7 @@ use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::parent;
 use synod_service::Machine;
 use synod_service::backup::{self, BootstrapError, RevisionBump, Skip};
+use synod_service::member::transactions::registration;
 use tempfile::TempDir;
 
 /// Beginning of the name of a trial restore's temporary directory.
@@ -200,11 +201,15 @@ pub(super) fn build(
     )
     .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
+    let incomplete = registration::incomplete(machine.registry()).into_iter().map(|name| {
+        format!("The backup has no credentials of the participant {name}: run `synod participant add` for it again.")
+    });
+    let incomplete = incomplete.collect();
     new.finish(machine, &weak, &identity)?;
     Ok(Built {
         charter: identity.charter,
         revision,
-        left: [missing.clone(), told(&unfinished)].concat(),
+        left: [missing.clone(), told(&unfinished), incomplete].concat(),
         missing,
     })
 }

@@ -24,7 +24,7 @@ use synod_protocols::wire::put_bytes;
 use synod_protocols::{Reader, Wire};
 use synod_replica::Part;
 use synod_replica::leases::Leases;
-use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs, ReadPart};
+use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs, ReadPart, without_credentials};
 
 /// Number of bytes after which the writer checks that it may continue.
 const CHECK_BYTES: usize = 16 << 20;
@@ -173,7 +173,7 @@ fn sort_own<C: Fn() -> io::Result<()>>(
         }
         let Some((key, value)) = pair else { return Ok(()) };
         put_bytes(&mut part, &key);
-        put_bytes(&mut part, &value);
+        put_bytes(&mut part, &without_credentials(&key, value).map_err(invalid)?);
     }
 }
 

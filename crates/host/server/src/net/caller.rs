@@ -17,7 +17,7 @@ pub(crate) struct Caller {
     /// Common name of its verified certificate.
     pub(crate) common_name: Option<Arc<str>>,
     /// See [`member::Caller::needs_authentication`].
-    needs_authentication: bool,
+    pub(crate) needs_authentication: bool,
     /// Number of additional copies that its front end makes of a response.
     pub(crate) copies: usize,
 }

@@ -62,6 +62,31 @@ fn succeeds(endpoint: &str, method: &str, path: &str, body: &Value) -> Answer {
     })
 }
 
+#[test]
+fn a_snapshot_has_no_credentials_and_the_restored_cluster_asks_for_them() {
+    let cluster = Cluster::start(1);
+    let service = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", service.local_addr().expect("an address"));
+    let bank = json!({"kind": "http", "url": url, "headers": {"authorization": "Bearer hunter2"}});
+    let id = succeeds(&cluster.endpoint(0), "PUT", "/v1/participants/bank", &bank).json()["id"].take();
+    succeeds(&cluster.endpoint(0), "PUT", "/v1/participants/open", &json!({"kind": "http", "url": url}));
+    let file = cluster.directory.path().join("a.snapshot");
+    save(&cluster.endpoint(0), &file);
+    assert!(!String::from_utf8_lossy(&fs::read(&file).expect("a file")).contains("hunter2"));
+
+    let (restored, left) = restored("raft", &file);
+    let endpoint = restored.endpoint(0);
+    assert_eq!(left.iter().filter(|line| line.contains("credentials")).count(), 1, "{left:?}");
+    let finding = || {
+        let findings = succeeds(&endpoint, "GET", "/diagnosis", &Value::Null).json()["findings"].take();
+        findings.as_array()?.iter().find(|it| it["code"] == "credentials-missing").cloned()
+    };
+    let evidence = until("the participant is named", finding)["evidence"].to_string();
+    assert!(evidence.contains("bank") && !evidence.contains("open"), "{evidence}");
+    assert_eq!(succeeds(&endpoint, "PUT", "/v1/participants/bank", &bank).json()["id"], id);
+    until("nothing is missing", || finding().is_none().then_some(()));
+}
+
 fn a_restored_snapshot_has_every_key_with_its_revisions(protocol: &str) {
     let cluster = Cluster::of(protocol, 1);
     let endpoint = cluster.endpoint(0);

@@ -16,6 +16,9 @@ pub const CONTACT_ENDPOINTS_MAX: usize = 16;
 /// Maximum length of an endpoint, in bytes.
 pub const CONTACT_ENDPOINT_BYTES_MAX: usize = 512;
 
+/// First byte of the keys of contacts.
+pub(super) const CONTACTS: u8 = b'c';
+
 /// A coordinator in another cluster, as known to one keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
@@ -32,7 +35,7 @@ pub struct Contact {
 wire_format!(struct Contact { participant, endpoints, reply_token, user });
 
 fn contacts_prefix(space: KeyspaceId) -> Vec<u8> {
-    let mut key = vec![b'c'];
+    let mut key = vec![CONTACTS];
     key.extend_from_slice(&space.0.to_be_bytes());
     key
 }

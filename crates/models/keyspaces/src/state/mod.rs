@@ -34,6 +34,7 @@
 mod age;
 mod changes;
 mod contacts;
+mod credentials;
 mod groups;
 mod incarnations;
 mod journals;
@@ -51,6 +52,7 @@ pub(crate) use age::Age;
 pub use age::Elapsed;
 pub use changes::{ChangedKeys, Watched};
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
+pub use credentials::without_credentials;
 pub use groups::{
     Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
     RecoveryCommand, RecoveryReport, Succession, WrittenKey,

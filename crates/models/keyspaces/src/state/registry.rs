@@ -339,6 +339,12 @@ impl Registry {
         self.secret = Some(secret);
     }
 
+    pub(super) fn replace_descriptions(&mut self, replace: impl Fn(&Bytes) -> Bytes) {
+        self.external
+            .iter_mut()
+            .for_each(|(_, external)| external.description = replace(&external.description));
+    }
+
     /// Creates a keyspace. Returns an existing one with the same name and model.
     pub(super) fn create(&mut self, mut space: Keyspace, secret: Secret) -> Result<Keyspace, Refusal> {
         check_name(&space.name)?;

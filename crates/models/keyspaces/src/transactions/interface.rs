@@ -245,10 +245,10 @@ impl StepCall {
         StepCall { service, saga, step: step.to_owned(), is_compensation }
     }
 
-    /// Returns the answer for a service that was removed. An earlier request may have acted, so it is not a
-    /// refusal.
+    /// Returns the answer for a service that was removed, or that lacks its credentials after a restore. An
+    /// earlier request may have acted, so it is not a refusal.
     pub fn unregistered(&self) -> Message {
-        self.failed(Failure::error("the service is no longer registered"))
+        self.failed(Failure::error("the service is no longer registered, or must be registered again"))
     }
 
     /// Returns the answer for a call that has failed.

@@ -207,6 +207,10 @@ fn check_recovery(work: &WorkFacts) -> Option<(Kind, String)> {
 }
 
 fn check_transactions(work: &WorkFacts, found: &mut Found) {
+    if !work.lacking_credentials.is_empty() {
+        let names = work.lacking_credentials.join(", ");
+        found.push((CREDENTIALS_MISSING, format!("Since the restore, nothing is sent to: {names}.")));
+    }
     let stuck = work.unfinished.services.iter().filter(|(_, load)| load.stuck > 0);
     let stuck = Vec::from_iter(stuck.map(|(service, load)| format!("{} at `{service}`", load.stuck)));
     if !stuck.is_empty() {
@@ -323,6 +327,7 @@ mod tests {
         expect(SAGA_STUCK, |it| {
             it.work.unfinished.services.push(("a".into(), Load { stuck: 1, ..Load::default() }))
         });
+        expect(CREDENTIALS_MISSING, |it| it.work.lacking_credentials.push("bank".into()));
         expect(TRANSACTION_STUCK, |it| it.work.unfinished.oldest = DAY);
         expect(TRANSACTION_DAMAGED, |it| it.work.heuristic_damage = 1);
         expect(RANGE_FROZEN, |it| it.work.frozen_for = DAY);

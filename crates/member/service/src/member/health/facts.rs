@@ -5,6 +5,7 @@ use super::trends::{Increase, Latency, Streak, Total};
 use crate::member::groups::{GroupRejection, suspension};
 use crate::member::maintenance::{BackupStats, Measurement};
 use crate::member::sharing::{Client, Resource, Shortage};
+use crate::member::transactions::registration;
 use crate::member::{Context, SpaceLimit, upgrade};
 use core::net::SocketAddr;
 use std::ops::Range;
@@ -168,6 +169,8 @@ pub(super) struct WorkFacts {
     pub suspension: Option<GroupRejection>,
     /// Number of transactions whose outcome a recovery has lost.
     pub undecided: usize,
+    /// Names of the participants whose credentials a restore has not brought back.
+    pub lacking_credentials: Vec<String>,
 }
 
 /// The measurements of earlier rounds.
@@ -310,6 +313,7 @@ impl Collector {
             suspension: suspension(cx),
             undecided: keyspaces.recovery().undecided().count()
                 + keyspaces.recovery().undecided_orphans().count(),
+            lacking_credentials: registration::incomplete(cx.state().registry()),
             lacks_users: cx.services.groups.lacks_users(cx.state()),
         }
     }

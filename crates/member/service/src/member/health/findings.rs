@@ -252,6 +252,12 @@ kinds! {
         title: "A recovery has lost the outcome of transactions",
         remedy: "Run `synod group recovery` with the endpoints of group {group}.",
     }
+    CREDENTIALS_MISSING {
+        code: "credentials-missing",
+        severity: Warning,
+        title: "Participants need their credentials again",
+        remedy: "Backups do not have them. Run `synod participant add` for each, with its old name.",
+    }
     TRANSACTION_DAMAGED {
         code: "transaction-damaged",
         severity: Warning,

@@ -292,7 +292,8 @@ fn route(cx: &mut Context<'_>, sent: ProcessMessage, time_left: Duration) {
     if let Some(call) = cx.services.transactions.exchanges.offer(&sent) {
         return cx.tasks.wake(call);
     }
-    let remote = match registration::find(cx.state().registry(), sent.to).and_then(registration::of) {
+    let participant = registration::find(cx.state().registry(), sent.to);
+    let remote = match participant.and_then(registration::of) {
         Some(Registration::Postgres { .. }) => {
             return emit(cx, ParticipantEffect::SendToDatabase(sent, time_left));
         }
@@ -303,11 +304,17 @@ fn route(cx: &mut Context<'_>, sent: ProcessMessage, time_left: Duration) {
         // participants, so these can be dropped.
         Some(Registration::Cluster { .. }) if sent.from != coordinator_of(cx.config.cluster) => return,
         Some(registration) => remote_keyspace(cx, &sent, &registration),
+        None if participant.is_some() => {
+            let why = "it lacks its credentials, or is of a later release: register it again";
+            return respond(cx, &sent, decline(&sent.message, why));
+        }
         None => remote_coordinator(cx, &sent),
     };
     match remote {
         Some(remote) => emit(cx, ParticipantEffect::SendToCluster(remote, sent)),
-        None => respond(cx, &sent, decline(&sent.message)),
+        None => {
+            respond(cx, &sent, decline(&sent.message, "it takes part in sagas only, not in transactions"))
+        }
     }
 }
 
@@ -365,8 +372,8 @@ fn vote_no(message: &Message, why: String) -> Option<Message> {
 }
 
 /// Refuses the work of a transaction for a participant that has received none of it.
-fn decline(message: &Message) -> Option<Message> {
-    let why = "it takes part in sagas only, not in transactions".to_owned();
+fn decline(message: &Message, why: &str) -> Option<Message> {
+    let why = why.to_owned();
     let Message::OnePhase { txn, .. } = *message else { return vote_no(message, why) };
     Some(Message::Finished { txn, outcome: commit::Outcome::Aborted { why: Refusal::Failed { why } } })
 }

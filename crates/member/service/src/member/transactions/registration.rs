@@ -1,14 +1,42 @@
 //! Registrations of external participants. The registry stores them as JSON, including their secrets.
 
 use super::{Credentials, RemoteKeyspace};
+use bytes::Bytes;
+use serde_json::{Map, Value};
 use synod_api::participants::Registration;
 use synod_auth::basic_authorization;
 use synod_keyspaces::{ExternalParticipant, Registry};
 use synod_protocols::NodeId;
 
-/// Returns the registration of a participant, unless this release cannot read it.
+/// Additional field of a registration whose credentials a backup has left out. It makes [`of`] fail, so that
+/// no request goes out without them, which a service might take for a reason to refuse its work.
+const MARK: &str = "lacks-credentials";
+
+/// Returns the registration of a participant, unless it lacks its credentials or this release cannot read it.
 pub fn of(participant: &ExternalParticipant) -> Option<Registration> {
     serde_json::from_slice(&participant.description).ok()
+}
+
+/// Returns the rest of a registration, if a backup has left out its credentials.
+pub fn lacks_credentials(description: &[u8]) -> Option<Registration> {
+    let mut fields: Map<String, Value> = serde_json::from_slice(description).ok()?;
+    fields.remove(MARK)?;
+    serde_json::from_value(fields.into()).ok()
+}
+
+/// Returns the names of the participants that must be registered again, because they lack their credentials.
+pub fn incomplete(registry: &Registry) -> Vec<String> {
+    let all = registry.external_participants();
+    all.filter(|it| lacks_credentials(&it.description).is_some()).map(|it| it.name.clone()).collect()
+}
+
+/// Returns the description of a participant.
+pub fn encode(registration: &Registration, lacks_credentials: bool) -> Bytes {
+    let mut fields = serde_json::to_value(registration).expect("all keys are strings");
+    if lacks_credentials {
+        fields[MARK] = true.into();
+    }
+    fields.to_string().into()
 }
 
 /// Returns the external participant with this id.

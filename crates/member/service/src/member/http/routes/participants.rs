@@ -104,7 +104,7 @@ fn check_remote_keyspace(
     let is_same = |other: &Registration| registration::is_same_system(other, identified);
     // One participant with two names would have to prepare the same transaction twice.
     let mut others = cx.state().registry().external_participants().filter(|it| it.name != cx.segment(&NAME));
-    let alias = others.find(|other| registration::of(other).as_ref().is_some_and(is_same));
+    let alias = others.find(|other| registered(other).as_ref().is_some_and(is_same));
 
     let why = if remote.cluster == coordinator_of(cx.config.cluster) {
         "the keyspace belongs to this cluster: use its name in transactions, without registration".to_owned()
@@ -124,8 +124,7 @@ fn check_remote_keyspace(
 /// Stores a registration, unless it would replace another system that has unfinished work.
 fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participant> {
     let before = find(cx).ok();
-    let same =
-        before.as_ref().and_then(registration::of).filter(|old| registration::is_same_system(old, &new));
+    let same = before.as_ref().and_then(registered).filter(|old| registration::is_same_system(old, &new));
     if let Registration::Cluster { reply_token, .. } = &mut new {
         // A keyspace in doubt has the earlier token.
         *reply_token = match same.as_ref().and_then(registration::reply_token) {
@@ -146,7 +145,7 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
 }
 
 fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<Participant> {
-    let description = serde_json::to_vec(&new).expect("all keys are strings").into();
+    let description = registration::encode(&new, false);
     let command = Command::Register { name: cx.segment(&NAME).into_owned(), description };
     let installation = match new {
         Registration::Postgres { .. } => {
@@ -205,10 +204,15 @@ fn prepared_work(
     force: bool,
 ) -> Handled<Option<String>> {
     let Some(registered @ (Registration::Postgres { .. } | Registration::Http { two_phase: true, .. })) =
-        registration::of(&external)
+        registered(&external)
     else {
         return done(None);
     };
+    if registration::of(&external).is_none() {
+        let why = "lacks its credentials, so it is unknown if it has prepared transactions. Register it again. \
+                   If it is lost for good, remove it with force";
+        return done((!force).then(|| format!("{} {why}", external.name)));
+    }
     let ExternalParticipant { id, name, .. } = external;
     let query = |ticket| ParticipantQuery::ListPrepared(NodeId(id.0), registered, ticket);
     cx.ask_participant(query).map(move |_, result| {
@@ -224,6 +228,11 @@ fn prepared_work(
             )),
         })
     })
+}
+
+/// Returns a participant's registration, even if it lacks its credentials.
+fn registered(external: &ExternalParticipant) -> Option<Registration> {
+    registration::of(external).or_else(|| registration::lacks_credentials(&external.description))
 }
 
 /// Returns the participant in the path.
@@ -247,7 +256,7 @@ fn failure(error: QueryError) -> ApiError {
 
 fn describe(cx: &Context<'_, '_>, external: &ExternalParticipant) -> Participant {
     let named = Participant { name: external.name.clone(), id: external.id.0, ..Participant::default() };
-    match registration::of(external) {
+    match registered(external) {
         None => Participant { url: Some(String::new()), ..named },
         Some(Registration::Postgres { url, member_certificate, .. }) => Participant {
             kind: ParticipantKind::Postgres,

@@ -1,0 +1,112 @@
+//! Removal of credentials from a backup, because backups leave the machines and are not encrypted.
+//!
+//! A participant loses its passwords, header values and private key, and is
+//! [marked](registration::lacks_credentials) until it is registered again. The secrets that the cluster has
+//! drawn itself are replaced by their hashes, so that they do not open the cluster that the backup is from.
+
+use super::ExportError;
+use crate::member::transactions::{REPLY_SCHEME, registration};
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use synod_api::participants::Registration;
+use synod_keyspaces::Secret;
+
+/// Returns the value that a backup has for one of the [`OtherPairs`](super::OtherPairs).
+///
+/// # Errors
+/// The value cannot be decoded.
+pub fn without_credentials(key: &[u8], value: Bytes) -> Result<Bytes, ExportError> {
+    let secret = |Secret(words)| Secret(successor(words.map(u64::to_le_bytes).as_flattened()));
+    synod_keyspaces::without_credentials(key, value, public_description, secret)
+        .map_err(|why| ExportError::Damaged(why.to_string()))
+}
+
+fn public_description(description: &Bytes) -> Bytes {
+    let Ok(mut registration) = serde_json::from_slice(description) else {
+        // A marked one has no credentials. In any other, this release cannot find them.
+        return registration::lacks_credentials(description).map_or_else(Bytes::new, |_| description.clone());
+    };
+    let had_credentials = match &mut registration {
+        Registration::Postgres { url, .. } if may_have_password(url) => {
+            *url = address_of(url).unwrap_or_default();
+            true
+        }
+        Registration::Postgres { .. } => false,
+        Registration::Http { headers, private_key, .. } => {
+            headers.values_mut().for_each(String::clear);
+            private_key.take().is_some() || !headers.is_empty()
+        }
+        Registration::Cluster { password, reply_token, .. } => {
+            let [high, low] = successor(reply_token.as_bytes());
+            *reply_token = format!("{REPLY_SCHEME}{high:016x}{low:016x}");
+            password.take().is_some()
+        }
+    };
+    registration::encode(&registration, had_credentials)
+}
+
+/// Returns a secret from which `old` cannot be computed.
+fn successor(old: &[u8]) -> [u64; 2] {
+    let hash = Sha256::new().chain_update(b"synod backup secret 1\0").chain_update(old).finalize();
+    let (words, _) = hash.as_chunks();
+    [words[0], words[1]].map(u64::from_le_bytes)
+}
+
+/// True unless a database's URL, or its list of `key=value`, certainly has no password.
+fn may_have_password(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let mut keys = rest.split(['?', '&']).skip(1).filter_map(|pair| Some(pair.split_once('=')?.0));
+    rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'))
+        || url.to_ascii_lowercase().contains("password")
+        || keys.any(|key| key.contains('%'))
+}
+
+/// Returns a database's URL without its login and its parameters, unless their ends are ambiguous.
+fn address_of(url: &str) -> Option<String> {
+    let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"))?;
+    let (login, address) = rest.rsplit_once('@').unwrap_or(("", rest));
+    (!login.contains('?')).then(|| format!("postgres://{}", address.split('?').next().unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn exported(registration: &Value) -> Bytes {
+        public_description(&registration.to_string().into())
+    }
+
+    #[test]
+    fn a_participant_loses_its_secrets_and_is_marked() {
+        let database = |url| json!({"kind": "postgres", "url": url});
+        for registration in [
+            database("postgres://ann:SECRET@db/shop"),
+            database("postgres://ann:SECRET?@SECRET@db/shop"),
+            database("postgresql://db/shop?user=ann&password=SECRET@SECRET"),
+            database("postgres://db/shop?passw%6frd=SECRET"),
+            database("host=db password='SECRET://SECRET'"),
+            json!({"kind": "http", "url": "http://a", "headers": {"x-key": "SECRET"}}),
+            json!({"kind": "http", "url": "https://a", "certificate": "c", "private-key": "SECRET"}),
+            json!({"kind": "cluster", "endpoints": [], "keyspace": "k", "user": "u", "password": "SECRET"}),
+        ] {
+            let description = exported(&registration);
+            assert!(!String::from_utf8_lossy(&description).contains("SECRET"), "{description:?}");
+            assert!(registration::lacks_credentials(&description).is_some(), "{description:?}");
+            assert_eq!(public_description(&description), description, "a backup of the restored cluster");
+        }
+    }
+
+    #[test]
+    fn a_participant_without_a_credential_stays_usable() {
+        for registration in [
+            json!({"kind": "postgres", "url": "postgres://ann@db:5432/shop?host=%2Ftmp"}),
+            json!({"kind": "http", "url": "http://a"}),
+            json!({"kind": "cluster", "endpoints": [], "keyspace": "k", "reply-token": "SECRET"}),
+        ] {
+            let description = exported(&registration);
+            assert!(!String::from_utf8_lossy(&description).contains("SECRET"), "{description:?}");
+            assert!(serde_json::from_slice::<Registration>(&description).is_ok(), "{description:?}");
+        }
+    }
+}
