@@ -36,7 +36,7 @@ pub struct Agent {
     /// those of the other members
     #[arg(long, env = "SYNOD_AGENT_JOIN", value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub join: Vec<String>,
-    /// Directory for the registrations and their tokens [default: agent-NODE-HOST-PORT.data, from --node and
+    /// Directory for the registrations [default: agent-NODE-HOST-PORT.data, from --node and
     /// --listen-consul]
     #[arg(long, env = "SYNOD_AGENT_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

@@ -22,6 +22,8 @@ pub enum Proof {
         /// The password.
         password: Password,
     },
+    /// The ticket with which an agent publishes a service. No other request accepts it.
+    Ticket(String),
     /// The member that forwards the request has verified the proof. It ends like a token.
     Verified(Verified),
 }
@@ -150,7 +152,7 @@ mod tests {
         let parsed = |text: &str| match Proof::parse(text) {
             Proof::Token(token) => format!("token {token}"),
             Proof::Password { user, password } => format!("{user} with {}", password.0),
-            Proof::Verified(_) => panic!("no client can claim that"),
+            Proof::Ticket(_) | Proof::Verified(_) => panic!("no client can claim that"),
         };
         assert_eq!(parsed(&basic_authorization("ann", "a:b")), "ann with a:b");
         assert_eq!(parsed("basic YW5uOg=="), "ann with ");

@@ -10,19 +10,22 @@ use synod_consul::api::{Action, Endpoint, Reply, Request, RequestLimits, Site, V
 use synod_consul::{Command, Permissions, Refusal};
 use synod_http_client::http1 as client;
 use synod_protocols::Wire;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Maximum time for which a change waits until the catalog has it. The response is the same afterwards.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of credentials, in bytes. Larger ones are denied, because a member might refuse to read them,
 /// and so never deny them.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
+/// Pause between two searches for a token without a ticket.
+const TICKET_PAUSE: Duration = Duration::from_secs(1);
 /// The name of the datacenter until a member has told it.
 const DATACENTER_DEFAULT: &str = "dc1";
 
 /// An admitted client, and the settings by which its request is parsed.
 pub(super) struct Admitted {
     caller: Caller,
+    ticket: Option<Token>,
     site: Site,
 }
 
@@ -43,14 +46,9 @@ pub(super) async fn admit(shared: &Shared, token: Token) -> Result<Admitted, Rep
             format!("Permission denied: a token has at most {TOKEN_BYTES_MAX} bytes"),
         ));
     }
-    let request = client::Request {
-        method: &Method::GET,
-        path: &format!("{}{}", relayed::PREFIX, relayed::PERMISSIONS),
-        headers: &shared.headers_for(&token),
-        body: &Bytes::new(),
-    };
-    let answer = shared.unless_failing(relay(shared, RelayKind::Idempotent, &request, None)).await;
-    let reported = match answer.and_then(Result::ok) {
+    let answer = ask_about(shared, &token).await;
+    let ticket = answer.as_ref().and_then(ticket_in);
+    let reported = match answer {
         Some(answer) if answer.status == StatusCode::OK => {
             <(Permissions, RequestLimits)>::from_bytes(answer.body).ok()
         }
@@ -65,29 +63,71 @@ pub(super) async fn admit(shared: &Shared, token: Token) -> Result<Admitted, Rep
     Ok(Admitted {
         caller: caller
             .ok_or(Reply::text(403, "Permission denied: send the token NAME:PASSWORD of a user"))?,
+        ticket,
         site: Site { limits: limits.unwrap_or_default(), ..site(shared).await },
     })
+}
+
+/// Gets tickets for the tokens that have none, for ever. They were sent while no member could be reached, or
+/// before authentication was enabled.
+pub(super) async fn collect_tickets(shared: &Shared) {
+    loop {
+        let wanted = shared.runner.borrow().token_without_ticket();
+        if let Some(token) = wanted
+            && let Some(answer) = ask_about(shared, &token).await
+            && matches!(answer.status, StatusCode::OK | StatusCode::FORBIDDEN)
+        {
+            shared.runner.borrow_mut().on_ticket(&token, ticket_in(&answer).unwrap_or_default());
+            shared.input.notify_one();
+        } else {
+            sleep(TICKET_PAUSE).await;
+        }
+    }
+}
+
+/// Returns a member's response about a token, unless none can be reached.
+async fn ask_about(shared: &Shared, token: &Token) -> Option<client::Answer> {
+    let request = client::Request {
+        method: &Method::GET,
+        path: &format!("{}{}", relayed::PREFIX, relayed::PERMISSIONS),
+        headers: &shared.headers_for(token),
+        body: &Bytes::new(),
+    };
+    shared.unless_failing(relay(shared, RelayKind::Idempotent, &request, None)).await?.ok()
+}
+
+fn ticket_in(answer: &client::Answer) -> Option<Token> {
+    Some(Token(answer.headers.get(relayed::TICKET_HEADER)?.to_str().ok()?.to_owned()))
 }
 
 /// Executes a request, given the rest of its path and its query.
 pub(super) async fn answer(
     shared: &Shared,
-    Admitted { caller, site }: Admitted,
+    Admitted { caller, ticket, site }: Admitted,
     endpoint: &Endpoint,
     target: (&str, &str),
     body: Bytes,
 ) -> Result<Reply, Reply> {
     match endpoint.parse(&Request::new(&site, target, body, &|| 0)?)? {
         Action::Read(read, view) => Ok(view.reply(&Ok(shared.runner.borrow().read(&caller, &read.query)))),
-        Action::Write(command, view) => change(shared, &caller, command, &view).await,
+        Action::Write(command, view) => change(shared, &caller, ticket, command, &view).await,
         Action::Leave => leave(shared, &caller).await,
         other => unreachable!("{} is not {other:?}", endpoint.name()),
     }
 }
 
-async fn change(shared: &Shared, caller: &Caller, command: Command, view: &View) -> Result<Reply, Reply> {
+async fn change(
+    shared: &Shared,
+    caller: &Caller,
+    ticket: Option<Token>,
+    command: Command,
+    view: &View,
+) -> Result<Reply, Reply> {
     let executed = shared.runner.borrow_mut().execute(shared.now(), caller, command);
     let subjects = executed.map_err(|refusal| view.reply(&Err(refusal)))?;
+    if let Some(ticket) = ticket {
+        shared.runner.borrow_mut().on_ticket(&caller.token, ticket);
+    }
     shared.input.notify_one();
     let saved = shared.store.save(&shared.runner).await;
     saved.map_err(|why| Reply::text(500, format!("The change may be lost at the agent's restart. {why}")))?;

@@ -150,6 +150,7 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         tokio::select! {
             () = heartbeats::run(&shared) => {}
             () = heartbeats::keep_saving(&shared) => {}
+            () = local::collect_tickets(&shared) => {}
             () = accept(&shared, http, requests::serve) => {}
             () = accept(&shared, dns_tcp, dns::serve_tcp) => {}
             () = dns::serve_udp(&shared, dns_udp) => {}

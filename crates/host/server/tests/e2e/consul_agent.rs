@@ -21,7 +21,7 @@ pub(crate) struct Agent {
     pub ports: Config,
     thread: JoinHandle<()>,
     stop: oneshot::Sender<Stop>,
-    config: AgentConfig,
+    pub config: AgentConfig,
     directory: Arc<TempDir>,
 }
 
@@ -65,12 +65,17 @@ impl Agent {
 
     /// Stops the agent, and starts it again with its file after `meanwhile`.
     fn restart(self, stop: Stop, meanwhile: impl FnOnce()) -> Agent {
+        let agent = self.begin_restart(stop, meanwhile);
+        surely(&agent.ports, "GET", "agent/self", &Value::Null);
+        agent
+    }
+
+    /// Same as [`Agent::restart`], without a request that would need a login.
+    pub(crate) fn begin_restart(self, stop: Stop, meanwhile: impl FnOnce()) -> Agent {
         self.stop.send(stop).expect("it runs");
         self.thread.join().expect("it ends");
         meanwhile();
-        let agent = Agent::run(self.ports, self.config, self.directory);
-        surely(&agent.ports, "GET", "agent/self", &Value::Null);
-        agent
+        Agent::run(self.ports, self.config, self.directory)
     }
 
     fn put(&self, target: &str, body: Value) -> Value {

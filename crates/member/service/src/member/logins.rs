@@ -9,6 +9,7 @@
 //! A client could tell a cache miss by its delay, and guess at the speed of the network. So a host may try
 //! the cache without a turn only while its last password for that user was right.
 
+use super::consul::tickets;
 use super::groups::{self, RefreshUsers};
 use super::sharing::{Account, Client, FairQueue, Host, QUANTUM, Share};
 use super::tasks::{Priority, Tasks};
@@ -202,6 +203,7 @@ impl Identification {
             *login = match proof {
                 Proof::Verified(verified) => Login::Token(Some(verified.clone())),
                 Proof::Token(text) => Login::Token(open_token(cx, text)),
+                Proof::Ticket(text) => Login::Password(tickets::verify(cx.state().users(), text)),
                 Proof::Password { user, password } => {
                     Login::Password(ready!(self.password.poll(cx, user, password))?)
                 }

@@ -16,7 +16,8 @@
 //! newer. A failed node becomes healthy only when its inventory is right again.
 //!
 //! **A machine has no permissions for services.** Otherwise any machine could take the place of any service.
-//! So each [`Publication`] has the token of the application that has registered it.
+//! So each [`Publication`] has the token of the application that has registered it. After a restart, that is
+//! the ticket which a member has issued for it, because the file has no passwords.
 //!
 //! **An agent has a [`Key`](crate::Key)**, which it draws once for each boot. An agent with another key gets
 //! the node only after the lease has expired, and without its services and sessions.
@@ -29,6 +30,7 @@ mod reconciliation;
 mod registry;
 mod relay;
 mod runner;
+mod tickets;
 
 pub(crate) use checks::REPORTS_BYTES_MAX;
 pub use checks::{ProbeRequest, ProbeResult, RunId};

@@ -23,10 +23,15 @@ const BYTES_MAX: usize = 8 << 20;
 pub(crate) const PUBLICATION_BYTES_MAX: usize = 256 << 10;
 
 /// The credentials of a request, as the value of the header `Authorization`. Empty if it has none.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(pub String);
 
 wire_format!(struct Token(_));
+
+impl Token {
+    /// Beginning of a *ticket*, which a member issues for a token. It permits only publications.
+    pub const TICKET_SCHEME: &str = "Ticket ";
+}
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,6 +9,7 @@ use super::heartbeat::{Acknowledgement, Directory, Heartbeat, Inventory, Standin
 use super::members::{Attempt, Contact, Search, Timing, with_scheme_of};
 use super::reconciliation::Differences;
 use super::registry::{Caller, Registration, Subject, Token};
+use super::tickets::Tickets;
 use crate::author::Permissions;
 use crate::catalog::{require_ttl, unknown};
 use crate::command::{Command, Item, Op, Publication, Query, Refusal};
@@ -91,6 +92,7 @@ pub struct Runner {
     timing: Timing,
     /// A member's agent has an empty one, and never saves it.
     file: AgentFile,
+    tickets: Tickets,
     is_unsaved: bool,
     checks: Checks,
     /// `None` while the agent does not know the catalog's records.
@@ -133,6 +135,7 @@ impl Runner {
             agent,
             timing,
             members: file.members(None),
+            tickets: Tickets::new(&file.registry),
             file,
             is_unsaved: true,
             checks: Checks::default(),
@@ -283,8 +286,22 @@ impl Runner {
     pub fn take_unsaved(&mut self) -> Option<Bytes> {
         mem::take(&mut self.is_unsaved).then(|| {
             self.file.critical = self.checks.critical_ttl_checks();
-            self.file.content()
+            let stored = self.tickets.replace_tokens(&self.file.registry, self.needs_tokens());
+            let registry = mem::replace(&mut self.file.registry, stored);
+            let content = self.file.content();
+            self.file.registry = registry;
+            content
         })
+    }
+
+    /// Returns the token of a registration for which the host should ask a member, to get its ticket.
+    pub fn token_without_ticket(&self) -> Option<Token> {
+        self.tickets.missing(&self.file.registry).filter(|_| self.needs_tokens()).cloned()
+    }
+
+    /// Takes the ticket for the token of a registration. It is empty if the member has issued none.
+    pub fn on_ticket(&mut self, token: &Token, ticket: Token) {
+        self.is_unsaved |= self.tickets.insert(&self.file.registry, token, ticket);
     }
 
     /// Returns the state as of the last poll.

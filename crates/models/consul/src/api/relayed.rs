@@ -21,6 +21,8 @@ pub const HEARTBEAT: &str = "/v1/synod/agent/heartbeat";
 pub const PUBLISH: &str = "/v1/synod/agent/publish";
 /// Path at which an agent asks for the permissions of a token, behind the [`PREFIX`].
 pub const PERMISSIONS: &str = "/v1/synod/agent/permissions";
+/// The header of that response with the [ticket](crate::agent::Token::TICKET_SCHEME) for the token.
+pub const TICKET_HEADER: &str = "synod-ticket";
 /// Path of DNS queries. With `?udp`, the response fits into the client's datagram.
 pub const DNS: &str = "/v1/synod/agent/dns";
 /// Status of a relayed request that this member has not executed, but another one may.

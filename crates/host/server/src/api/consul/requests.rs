@@ -11,6 +11,7 @@ use axum::body::Body;
 use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use synod_auth::{Password, Proof};
+use synod_consul::agent::Token;
 use synod_consul::api::{DnsPacket, relayed};
 use synod_consul::api::{ENDPOINTS, Endpoint, Operation, Rendering, Reply, Request, Site};
 use synod_service::member::consul::{self, Freshness, Response};
@@ -85,7 +86,14 @@ async fn submit(
             relayed::parse_header(head.headers.get(relayed::HEADER).map_or(b"", |it| it.as_bytes()))?;
     }
     let request = Request::new(&site, (rest, query), Default::default(), &random)?;
-    let mut caller = caller.with(proof(&head.headers, request.text("token")));
+    let mut caller = caller.with(match proof(&head.headers, request.text("token")) {
+        Some(Proof::Token(text))
+            if relayed_path == Some(relayed::PUBLISH) && text.starts_with(Token::TICKET_SCHEME) =>
+        {
+            Some(Proof::Ticket(text))
+        }
+        proof => proof,
+    });
     // An application must not get the permissions of its agent.
     caller.certificate.take_if(|_| relayed_path.is_some());
     let admit = async || {
@@ -151,7 +159,13 @@ impl Submitted {
                 Box::pin(resolve(self.call.handle(), *self.resolver.unwrap_or_default(), packet)).await
             }
             (Response::Heartbeat(result), _) => relayed::acknowledgement(&result),
-            (Response::Permissions(permissions), _) => relayed::permissions(permissions, self.site.limits),
+            (Response::Permissions(permissions, ticket), _) => {
+                let mut response = response(relayed::permissions(permissions, self.site.limits));
+                if let Some(ticket) = ticket.and_then(|Token(text)| HeaderValue::try_from(text).ok()) {
+                    response.headers_mut().insert(relayed::TICKET_HEADER, ticket);
+                }
+                return response;
+            }
             (Response::Done, Rendering::Empty) => Reply::text(200, ""),
             (Response::TooManyQueries, _) => rejections::too_many_queries(),
             (Response::Unregistered(why), _) => {

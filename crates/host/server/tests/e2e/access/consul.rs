@@ -5,6 +5,7 @@ use crate::consul::{address, dig, open_ports};
 use crate::consul_agent::Agent;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
+use synod_server::agent::Stop;
 
 fn start() -> (Cluster, As) {
     let (cluster, endpoints) = Cluster::with(1, |config| {
@@ -88,4 +89,35 @@ fn an_agent_lends_its_permissions_only_to_dns_and_cannot_be_bypassed() {
         let headers = [("x-consul-token", "app:app"), ("synod-agent", &forged)];
         assert_eq!(ask(member, "PUT", "/relay/v1/agent/service/register", &headers, web).status, 400);
     }
+}
+
+#[test]
+fn an_agent_stores_no_password_and_publishes_its_services_again_with_tickets() {
+    let (cluster, endpoints) = Cluster::with(1, open_ports).with_endpoints();
+    let member = address(&cluster.configs[0]);
+    let login = synod_auth::basic_authorization("root", "root");
+    let agent = Agent::start(&cluster, |config| config.authorization = Some(login));
+    let register = |name: &str| {
+        let body = json!({"Name": name}).to_string();
+        assert!(is_permitted(address(&agent.ports), "root:root", "PUT /v1/agent/service/register", &body));
+    };
+    let path = agent.config.data_dir.join("AGENT");
+    let file = || String::from_utf8_lossy(&std::fs::read(&path).expect("a file")).into_owned();
+    register("early");
+    assert!(!file().contains("root:root"));
+    As::enabled(&endpoints[0]);
+    until("the earlier registration gets its ticket", || file().contains("Ticket ").then_some(()));
+    register("late");
+    assert!(!file().contains("root:root"));
+
+    let root = [("x-consul-token", "root:root")];
+    let count =
+        || ask(member, "GET", "/v1/catalog/services", &root, "").json().as_object().map(|it| it.len());
+    let before = count();
+    let _agent = agent.begin_restart(Stop::Leave, || assert_eq!(count(), before.map(|count| count - 2)));
+    until("both services return", || (count() == before).then_some(()));
+
+    let file = file();
+    let ticket = &file[file.find("Ticket ").expect("a ticket")..][.."Ticket ".len() + 48];
+    assert_eq!(ask(member, "GET", "/v1/kv/k", &[("authorization", ticket)], "").status, 403);
 }

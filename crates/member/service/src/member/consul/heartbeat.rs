@@ -7,7 +7,7 @@ use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, Call, Context, Policy, Rejection};
 use std::mem;
 use std::task::{Poll, ready};
-use synod_auth::{Auth, AuthError, NameKind, PermissionType, Route};
+use synod_auth::{Auth, AuthError, Login, NameKind, PermissionType, Route};
 use synod_consul::agent::{Acknowledgement, Directory, Heartbeat};
 use synod_consul::{Author, Command, Consul, Index, Permissions, Refusal, Role};
 
@@ -51,7 +51,12 @@ impl Call for AuthorizeCall {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
         ready!(self.retry.barrier(cx))?;
-        respond(Response::Permissions(Permissions::of(cx.state().users(), cx.login().name())))
+        let users = cx.state().users();
+        let ticket = match cx.login() {
+            Login::Password(Some(it)) | Login::Token(Some(it)) => super::tickets::issue(users, &it.user),
+            _ => None,
+        };
+        respond(Response::Permissions(Permissions::of(users, cx.login().name()), ticket))
     }
 }
 

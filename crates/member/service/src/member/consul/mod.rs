@@ -7,6 +7,7 @@ mod heartbeat;
 mod lists;
 mod reads;
 mod retry;
+pub(super) mod tickets;
 mod writes;
 
 pub use synod_consul::agent::{ProbeRequest, ProbeResult};
@@ -20,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 use synod_auth::Route;
-use synod_consul::agent::Acknowledgement;
+use synod_consul::agent::{Acknowledgement, Token};
 use synod_consul::api::{Cluster, Operation, Readable, is_large};
 use synod_consul::dns::Target;
 use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Permissions, Query, Refusal, Waiters};
@@ -98,8 +99,8 @@ pub enum Response {
     Written(synod_consul::Response),
     /// The result of a remote agent's heartbeat.
     Heartbeat(Result<Acknowledgement, Refusal>),
-    /// The client's permissions, for its agent.
-    Permissions(Permissions),
+    /// The client's permissions for its agent, and its ticket if it has logged in.
+    Permissions(Permissions, Option<Token>),
     /// The member's view of its cluster.
     Cluster(Cluster),
     /// The healthy instances that a name has.

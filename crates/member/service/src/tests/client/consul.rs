@@ -64,7 +64,7 @@ fn render(response: member::Response, rendering: Rendering) -> Reply {
         }
         (Response::Written(result), Rendering::View(view)) => view.reply(&result),
         (Response::Heartbeat(result), _) => relayed::acknowledgement(&result),
-        (Response::Permissions(permissions), _) => relayed::permissions(permissions, site().limits),
+        (Response::Permissions(permissions, _), _) => relayed::permissions(permissions, site().limits),
         (Response::Cluster(_) | Response::Done, _) => Reply::text(200, ""),
         (other, _) => panic!("the request has failed: {other:?}"),
     }
