@@ -11,7 +11,8 @@ protocol: raft
 existingAdminSecret: ""
 
 tls:
-  # Encrypts the connections of clients, and requires their certificates.
+  # Encrypts the connections of clients, and requires their certificates. Without it, members serve other pods
+  # only after `auth enable`.
   enabled: true
   # Secret with tls.crt, tls.key and ca.crt. By default, the first installation creates certificates.
   existingSecret: ""
@@ -29,6 +30,9 @@ consul: { enabled: false }
 # `synod agent` on ports 8500 and 8600 of each node's address, without TLS. It needs `consul.enabled`.
 agent:
   enabled: false
+  # Without this, the agents refuse all pods until the cluster's authentication is enabled. With it, everybody
+  # who can reach a node may read and change Consul's data until then.
+  allowUnauthenticated: false
   # Networks to which health checks may connect, such as that of the pods.
   checkNetworks: []
   # Secret whose key `user` is NAME:PASSWORD of a user who may write the nodes, and read the catalog.

@@ -35,8 +35,8 @@ Examples:
   synod snapshot restore monday.snapshot --data-dir all --initial-cluster \\
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
-A snapshot contains all data of the cluster, including the passwords of
-registered databases. See docs/how-to/backup.md.";
+A snapshot contains all data of the cluster, except for the credentials of
+external participants. See docs/how-to/backup.md.";
 
 /// The name that stands for standard input or output.
 const STREAM: &str = "-";

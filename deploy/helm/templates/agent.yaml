@@ -42,6 +42,9 @@ spec:
             - { name: SYNOD_AGENT_DATA_DIR, value: /data }
             - { name: SYNOD_AGENT_LISTEN_CONSUL, value: "$(SYNOD_AGENT_ADVERTISE):8500" }
             - { name: SYNOD_AGENT_LISTEN_DNS, value: "$(SYNOD_AGENT_ADVERTISE):8600" }
+            {{- if .Values.agent.allowUnauthenticated }}
+            - { name: SYNOD_AGENT_ALLOW_UNAUTHENTICATED, value: "true" }
+            {{- end }}
             {{- with .Values.agent.checkNetworks }}
             - { name: SYNOD_AGENT_CHECK_NETWORKS, value: {{ join "," . | quote }} }
             {{- end }}

@@ -10,7 +10,7 @@ use crate::member::sharing::{STREAM_PART_BYTES, has_room};
 use crate::member::{self, Call, CatchUp, Check, Client, Context, Policy, Rejection};
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use synod_auth::{Auth, AuthError, Route};
+use synod_auth::{Access, Auth, AuthError, Route};
 use synod_consul::api::Read;
 use synod_consul::{Index, Listing, Query, WaiterId, dns};
 use synod_protocols::Time;

@@ -40,7 +40,7 @@ use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 
 /// Beginning of the token with which a keyspace of another cluster replies to this cluster's coordinator.
-pub(super) const REPLY_SCHEME: &str = "Synod-Reply ";
+pub(crate) const REPLY_SCHEME: &str = "Synod-Reply ";
 
 /// Settings of transactions and sagas.
 #[derive(Clone, Debug)]
