@@ -7,6 +7,7 @@ import { host } from './host.js';
 /** Time after which a read, and any other request, has failed. */
 const READ_MS_MAX = 8_000;
 const CHANGE_MS_MAX = 30_000;
+const LOGOUT_PAUSE_MS = 2_000;
 const TOKEN = 'synod-token';
 const REFERRAL = /^only group 1 serves this request, so nothing was done: use its members at (\S+)\s*$/;
 const UNKNOWN = 'The change may or may not have taken effect: check before you repeat it.';
@@ -112,6 +113,27 @@ export async function logIn(name, password) {
   if (answer) sessionStorage.setItem(TOKEN, (authorization = answer.token));
 }
 
+/**
+ * Ends the token on all members, because a duplicated tab has it too. That needs a quorum, so it is retried
+ * while the page is open. `report` gets the reason why the token is still valid, and in the end an empty one.
+ * @param {(reason: string) => void} report
+ */
+export async function logOut(report) {
+  const login = authorization;
+  const hasToken = login === sessionStorage.getItem(TOKEN);
+  forgetLogin();
+  while (hasToken) {
+    try {
+      await send('POST', '/v1/logout', undefined, { login, signal: AbortSignal.timeout(READ_MS_MAX) });
+      return report('');
+    } catch (/** @type {any} */ error) {
+      if (error.status === 401) return report('');
+      report(error.message);
+    }
+    await new Promise((resolve) => setTimeout(resolve, LOGOUT_PAUSE_MS));
+  }
+}
+
 export function forgetLogin() {
   authorization = '';
   sessionStorage.removeItem(TOKEN);
@@ -123,11 +145,11 @@ const readSignal = () => AbortSignal.any([reads.signal, AbortSignal.timeout(READ
 
 /**
  * @param {string} method @param {string} path @param {object|undefined} body
- * @param {{member?:string, signal:AbortSignal}} options @returns {Promise<Response>}
+ * @param {{member?:string, login?:string, signal:AbortSignal}} options @returns {Promise<Response>}
  */
-async function send(method, path, body, { member, signal }) {
+async function send(method, path, body, { member, login = authorization, signal }) {
   const headers = new Headers({ 'x-requested-with': 'console' });
-  if (authorization) headers.set('authorization', authorization);
+  if (login) headers.set('authorization', login);
   if (member) headers.set('synod-member', member);
   const response = await fetch(host.base() + path, {
     method,

@@ -1,6 +1,6 @@
 /** The frame of the console: login, navigation, and the polling of the cluster and the open view. */
 
-import { Referral, cancelReads, forgetLogin, get, hasLogin, logIn } from './api.js';
+import { Referral, cancelReads, forgetLogin, get, hasLogin, logIn, logOut } from './api.js';
 import { byId, h, s, update } from './dom.js';
 import { time } from './format.js';
 import { healthOf } from './health.js';
@@ -66,7 +66,7 @@ const status = new Poller(async () => {
 });
 /** @type {{name:string, title:string, view:import('./views.js').OpenView, poller:Poller}|null} */
 let open = null;
-const login = { isWanted: false, failure: '' };
+const login = { isWanted: false, failure: '', logoutFailure: '' };
 
 function close() {
   open?.poller.stop();
@@ -197,7 +197,10 @@ function account() {
     'view-of': viewer,
   } = state.cluster;
   const changeUser = () => {
-    forgetLogin();
+    logOut((reason) => {
+      login.logoutFailure = reason;
+      draw();
+    });
     login.isWanted = true;
     draw();
   };
@@ -249,6 +252,12 @@ function drawLogin() {
       note('Use a user of this cluster. The console has that user’s permissions.'),
       !isSecureContext &&
         notice('warning', 'This connection has no TLS.', 'Others in the network can read your password.'),
+      h(
+        'div',
+        { role: 'status' },
+        login.logoutFailure &&
+          notice('warning', 'Your last login has not ended yet, so keep this page open.', login.logoutFailure),
+      ),
       field({ name: 'user', label: 'User', required: true, autocomplete: 'username' }),
       field({ name: 'password', label: 'Password', type: 'password', autocomplete: 'current-password' }),
       h('div', { role: 'alert' }, login.failure && notice('bad', login.failure)),

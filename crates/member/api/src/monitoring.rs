@@ -21,6 +21,15 @@ pub struct Versions {
     pub synod: String,
 }
 
+/// Result of a logout.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct LoggedOut {
+    /// True if a token has ended. A password or a certificate stays valid.
+    pub had_token: bool,
+}
+
 /// Result of finalizing an upgrade.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

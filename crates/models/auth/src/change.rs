@@ -1,6 +1,6 @@
 //! Changes to users and roles. The checks and their order are those of etcd.
 
-use super::{Auth, ROLES, ROOT, SASL_SECRET_BYTES, USERS, has_role, stored_key};
+use super::{Auth, LOGOUTS, ROLES, ROOT, SASL_SECRET_BYTES, USERS, has_role, stored_key};
 use crate::proto::permission::Type;
 use crate::proto::{Permission, Role, Settings, User, UserAddOptions};
 use crate::{AUTH, AuthError, AuthLimit};
@@ -52,7 +52,8 @@ impl Auth {
             Change::DeleteUser { user } => {
                 self.protect_root(user == ROOT)?;
                 self.users.remove(&user).ok_or(AuthError::UserNotFound)?;
-                vec![(stored_key(USERS, &user), None)]
+                let logouts = self.logouts.remove(&user).map(|_| (stored_key(LOGOUTS, &user), None));
+                [(stored_key(USERS, &user), None)].into_iter().chain(logouts).collect()
             }
             Change::ChangePassword { user: name, hash, sasl_secret } => {
                 let since = self.revision() + 1;
@@ -127,7 +128,11 @@ impl Auth {
     fn pairs(&self) -> Writes {
         let users = self.users.iter().map(|(name, user)| stored(USERS, name, user));
         let roles = self.roles.iter().map(|(name, role)| stored(ROLES, name, role));
-        users.chain(roles).chain([self.stored_settings()]).collect()
+        let logouts = self
+            .logouts
+            .iter()
+            .map(|(name, ended)| (stored_key(LOGOUTS, name), Some(synod_protocols::Wire::to_bytes(ended))));
+        users.chain(roles).chain(logouts).chain([self.stored_settings()]).collect()
     }
 
     /// Takes over the users and roles of etcd, and returns what to store.
@@ -239,7 +244,7 @@ impl Auth {
         if removes_root && self.is_enabled() { Err(AuthError::InvalidAuthChange) } else { Ok(()) }
     }
 
-    fn stored_settings(&self) -> (Bytes, Option<Bytes>) {
+    pub(super) fn stored_settings(&self) -> (Bytes, Option<Bytes>) {
         (Bytes::from_static(&[AUTH]), Some(self.settings.encode_to_vec().into()))
     }
 }

@@ -11,6 +11,7 @@ mod catalog;
 mod change;
 mod error;
 mod login;
+mod logouts;
 mod memory;
 mod route;
 mod scope;
@@ -28,6 +29,7 @@ pub use catalog::{NameKind, Names, Ranges};
 pub use change::{Change, NAME_BYTES_MAX, Writes};
 pub use error::{AuthError, AuthLimit};
 pub use login::{KnownPasswords, Login, Password, Proof, Verified, basic_authorization};
+use logouts::Logouts;
 pub use memory::AuthLimits;
 use prost::Message;
 pub use proto::Scope;
@@ -36,6 +38,7 @@ pub use route::{Access, Route};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
+use synod_protocols::Wire;
 use synod_replica::map::OrderedMap;
 use synod_replica::model::ModelError;
 pub use tokens::{Issuer, Token, UsedTokens};
@@ -52,6 +55,8 @@ pub const AUTH: u8 = b'u';
 const USERS: u8 = b'u';
 /// Second byte of the map key of a role. Its name follows.
 const ROLES: u8 = b'r';
+/// Second byte of the map key of a user's ended tokens. The user's name follows.
+const LOGOUTS: u8 = b'l';
 
 /// All users, roles and permissions.
 #[derive(Clone, Default, PartialEq)]
@@ -59,6 +64,7 @@ pub struct Auth {
     settings: Settings,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
+    logouts: BTreeMap<String, Logouts>,
 }
 
 impl Auth {
@@ -89,6 +95,10 @@ impl Auth {
             }
             [AUTH, ROLES, name @ ..] => {
                 self.roles.insert(String::from_utf8(name.to_vec()).ok()?, Role::decode(value).ok()?);
+            }
+            [AUTH, LOGOUTS, name @ ..] => {
+                let logouts = Logouts::from_bytes(Bytes::copy_from_slice(value)).ok()?;
+                self.logouts.insert(String::from_utf8(name.to_vec()).ok()?, logouts);
             }
             _ => return None,
         }

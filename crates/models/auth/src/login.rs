@@ -53,7 +53,11 @@ pub struct Verified {
     pub user: String,
     /// Revision of users and roles at the verification.
     pub revision: u64,
+    /// The number that tells a token from the user's others. `None` for a password.
+    pub stamp: Option<u64>,
 }
+
+synod_protocols::wire_format!(struct Verified { user, revision, stamp });
 
 impl Login {
     /// Returns the user whose proof was accepted, even if it has ended since.
@@ -68,13 +72,14 @@ impl Login {
     /// Returns the user, or `None` for a request without one.
     ///
     /// # Errors
-    /// The proof is invalid, or has ended: see [`Auth::accepts_token`].
+    /// The proof is invalid, or has ended: see [`Auth::accepts_token`] and [`Auth::has_logged_out`].
     pub fn user(&self, auth: &Auth) -> Result<Option<&str>, AuthError> {
         match self {
             Login::Anonymous => Ok(None),
             Login::Certificate(name) => Ok(Some(name)),
             Login::Token(Some(verified)) | Login::Password(Some(verified))
-                if auth.accepts_token(&verified.user, verified.revision) =>
+                if auth.accepts_token(&verified.user, verified.revision)
+                    && !auth.has_logged_out(verified) =>
             {
                 Ok(Some(&verified.user))
             }

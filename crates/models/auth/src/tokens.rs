@@ -23,6 +23,8 @@ const TTL: Duration = Duration::from_secs(300);
 const USED_MAX: usize = 100_000;
 /// Maximum length of a token's text. Longer ones are invalid.
 const TEXT_BYTES_MAX: usize = 4 << 10;
+/// Number of the low bits of a token's stamp that are its time of creation, in seconds since 1970.
+const TIME_BITS: u32 = 40;
 /// Prefix of a signed key. It differs from that of tokens, so that neither can pass for the other.
 const SUCCESSOR_CONTEXT: &[u8] = b"synod group successor 1\0";
 /// Prefix of a signed token.
@@ -61,9 +63,11 @@ impl Issuer {
     }
 
     /// Returns the text of a new token. `id` names this group, `wall` is the time since 1970, and `applied`
-    /// is the last log index that this member has applied.
-    pub fn issue(&self, id: NodeId, user: &Verified, wall: Duration, applied: Index) -> String {
-        let mut bytes = [id.0, user.revision, wall.as_secs()].map(u64::to_be_bytes).concat();
+    /// is the last log index that this member has applied. `nonce` tells the tokens of one second apart, so
+    /// that a logout ends only one. It must be 0 in cluster version 3.
+    pub fn issue(&self, id: NodeId, user: &Verified, wall: Duration, nonce: u64, applied: Index) -> String {
+        let stamp = (nonce << TIME_BITS) | wall.as_secs();
+        let mut bytes = [id.0, user.revision, stamp].map(u64::to_be_bytes).concat();
         bytes.extend_from_slice(user.user.as_bytes());
         bytes.extend(self.0.sign(&[CONTEXT, &bytes].concat()).to_bytes());
         format!("{}.{}", URL_SAFE_NO_PAD.encode(bytes), applied.0)
@@ -90,9 +94,10 @@ impl Token {
         let bytes = URL_SAFE_NO_PAD.decode(signed).ok()?;
         let (issuer, rest) = bytes.split_last_chunk::<64>()?.0.split_first_chunk()?;
         let (revision, rest) = rest.split_first_chunk()?;
-        let (created, user) = rest.split_first_chunk()?;
-        let [issuer, revision, created] = [*issuer, *revision, *created].map(u64::from_be_bytes);
-        let user = Verified { user: String::from_utf8(user.to_vec()).ok()?, revision };
+        let (stamp, user) = rest.split_first_chunk()?;
+        let [issuer, revision, stamp] = [*issuer, *revision, *stamp].map(u64::from_be_bytes);
+        let user = Verified { user: String::from_utf8(user.to_vec()).ok()?, revision, stamp: Some(stamp) };
+        let created = stamp % (1 << TIME_BITS);
         Some(Token { issuer: NodeId(issuer), index: index.parse().ok().map(Index), user, created, bytes })
     }
 }
@@ -141,8 +146,8 @@ mod tests {
     }
 
     fn issue() -> (Verified, String) {
-        let user = Verified { user: "ann".to_owned(), revision: 7 };
-        let text = issuer().issue(NodeId(5), &user, Duration::from_secs(1_000), Index(9));
+        let user = Verified { user: "ann".to_owned(), revision: 7, stamp: Some((3 << TIME_BITS) | 1_000) };
+        let text = issuer().issue(NodeId(5), &user, Duration::from_secs(1_000), 3, Index(9));
         (user, text)
     }
 

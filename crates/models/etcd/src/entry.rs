@@ -7,6 +7,7 @@
 //! | `22` | revision in eight bytes, length of a user's name in four, the name, and the command |
 //! | `23` | the three [`CommandLimits`] in eight bytes each, and the command. It may be inside `21` or `22` |
 //! | `24` | a copy of all users and roles, from the first group of the cluster |
+//! | `25` | the [`Verified`] content of a token that ends. It needs cluster version 4 |
 
 use std::collections::BTreeSet;
 
@@ -21,6 +22,9 @@ use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{AuthChange, AuthEnableResponse, PutRequest, TxnRequest};
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Store, header};
+use synod_auth::Verified;
+use synod_protocols::Wire;
+use synod_replica::Versions;
 use synod_replica::map::OrderedMap;
 
 const CHANGE: u8 = 0x20;
@@ -28,6 +32,7 @@ const CHECKED: u8 = 0x21;
 const CHECKED_WITH_USER: u8 = 0x22;
 const LIMITED: u8 = 0x23;
 const COPY: u8 = 0x24;
+const LOGOUT: u8 = 0x25;
 const REVISION_BYTES: usize = 8;
 
 /// Encodes a change to users and roles for the log. Passwords must be hashes.
@@ -104,8 +109,19 @@ pub fn entry_content(entry: Bytes) -> Bytes {
     split_limits(split(&entry).map_or(entry, |(_, _, rest)| rest)).1
 }
 
-/// True if [`Store::apply_entry`] can decode an entry.
-pub(crate) fn is_decodable(entry: &Bytes) -> bool {
+/// Returns the cluster version that an entry needs, or `None` if [`Store::apply_entry`] cannot decode it.
+pub(crate) fn required_version(entry: &Bytes) -> Option<u8> {
+    match logout_of(entry) {
+        Some(_) => Some(Versions::SECOND),
+        None => is_decodable(entry).then_some(Versions::FIRST),
+    }
+}
+
+fn logout_of(entry: &Bytes) -> Option<Verified> {
+    (entry.first() == Some(&LOGOUT)).then(|| Verified::from_bytes(entry.slice(1..)).ok())?
+}
+
+fn is_decodable(entry: &Bytes) -> bool {
     if entry.first() == Some(&COPY) {
         return Auth::default().replace(entry.slice(1..)).is_ok();
     }
@@ -162,6 +178,11 @@ pub fn copy_entry(auth: &Auth) -> Bytes {
     [&[COPY][..], &auth.encode()].concat().into()
 }
 
+/// Returns a log entry that ends a token.
+pub fn logout_entry(token: &Verified) -> Bytes {
+    [&[LOGOUT][..], &token.to_bytes()].concat().into()
+}
+
 /// Checks that nothing has changed since a command was permitted.
 fn admit(auth: &Auth, checked: Option<u64>, needs_user: bool) -> Result<(), Refusal> {
     match checked {
@@ -185,8 +206,13 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// As [`Store::apply`].
     pub fn apply_entry(&mut self, entry: Bytes) -> Result<Response, Error<M::Error>> {
-        if entry.first() == Some(&COPY) {
-            for (key, value) in self.auth.replace(entry.slice(1..))? {
+        let writes = match logout_of(&entry) {
+            Some(token) => Some(self.auth.log_out(&token)),
+            None if entry.first() == Some(&COPY) => Some(self.auth.replace(entry.slice(1..))?),
+            None => None,
+        };
+        if let Some(writes) = writes {
+            for (key, value) in writes {
                 self.map.write(key, value);
             }
             return Ok(Response::Auth(AuthEnableResponse { header: header(self.meta.revision) }));

@@ -20,7 +20,6 @@ use crate::proto::etcdserverpb::{
 use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
 use crate::store::{Store, header};
-use synod_replica::Versions;
 
 /// Read-only requests of clients.
 #[derive(Clone, Debug, PartialEq)]
@@ -106,7 +105,7 @@ impl DataModel for Store<SharedMap> {
     }
 
     fn required_version(command: &Bytes) -> Option<u8> {
-        crate::entry::is_decodable(command).then_some(Versions::FIRST)
+        crate::entry::required_version(command)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Outcome, ModelError> {

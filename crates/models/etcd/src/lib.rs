@@ -104,7 +104,9 @@ mod watch;
 pub use browse::{Listing, Size};
 pub use budget::{CommandLimits, KEY_VALUE_OVERHEAD_BYTES, MESSAGE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
-pub use entry::{change_entry, checked_entry, checked_lease_entry, copy_entry, entry_content, limited_entry};
+pub use entry::{
+    change_entry, checked_entry, checked_lease_entry, copy_entry, entry_content, limited_entry, logout_entry,
+};
 pub use export::{Readable, StoredChange};
 pub use granting::LEASE_TTL_MAX;
 pub use hash::HashReader;

@@ -33,6 +33,8 @@ const USERS_MAX: usize = 1_024;
 const CACHED_PER_HASH: u32 = 16;
 /// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Minimum time between two logouts of one user. Each makes all requests in progress begin again.
+const LOGOUT_PAUSE: Duration = Duration::from_secs(1);
 
 /// State of authentication at this member.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub(super) struct Logins {
     returning: BTreeMap<String, Hosts>,
     /// The hosts that have sent a wrong password.
     failed: Hosts,
+    /// The earliest time of the next logout, for the users who have had one recently.
+    next_logouts: BTreeMap<String, Time>,
 
     hashes_max: usize,
     /// The host's work: comparisons, and hashes of new passwords.
@@ -90,6 +94,13 @@ impl Logins {
             (None, _) => {}
         }
         self.grant(tasks);
+    }
+
+    /// Returns the time at which a user may end a token.
+    pub(super) fn schedule_logout(&mut self, now: Time, user: &str) -> Time {
+        self.next_logouts.retain(|_, next| *next > now);
+        let next = self.next_logouts.entry(user.to_owned()).or_insert(now);
+        std::mem::replace(next, *next + LOGOUT_PAUSE)
     }
 
     pub(super) fn leave_queue(&mut self, task: TaskId, tasks: &mut Tasks) {
@@ -267,9 +278,11 @@ impl PasswordCheck {
             {
                 self.hashing.leave_queue(cx);
                 let revision = cx.state().users().checked().filter(|_| is_right);
-                return Poll::Ready(
-                    Ok(revision.map(|revision| Verified { user: user.to_owned(), revision })),
-                );
+                return Poll::Ready(Ok(revision.map(|revision| Verified {
+                    user: user.to_owned(),
+                    revision,
+                    stamp: None,
+                })));
             }
 
             let verify = |ticket| Effect::VerifyPassword {

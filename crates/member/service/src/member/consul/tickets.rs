@@ -23,7 +23,7 @@ pub(in crate::member) fn verify(users: &Auth, ticket: &str) -> Option<Verified> 
     let (user, tag) = content.split_last_chunk::<32>()?;
     let user = str::from_utf8(user).ok()?;
     mac(users, user)?.verify_slice(tag).ok()?;
-    Some(Verified { user: user.to_owned(), revision: users.checked()? })
+    Some(Verified { user: user.to_owned(), revision: users.checked()?, stamp: None })
 }
 
 fn mac(users: &Auth, user: &str) -> Option<Hmac<Sha256>> {

@@ -18,7 +18,7 @@ use synod_etcd::service::{HostCall, Response as Message};
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
-use synod_replica::Request;
+use synod_replica::{Request, Versions};
 
 /// A permitted [`HostCall`] in progress.
 pub(super) struct Administration {
@@ -122,7 +122,8 @@ fn token(cx: &mut Context<'_>, user: &Verified) -> String {
     let group = coordinator_of(cx.config.cluster);
     let wall = cx.wall_time();
     let applied = cx.replica.applied();
-    issuer(cx).expect("the state has a secret").issue(group, user, wall, applied)
+    let nonce = if cx.replica.version() >= Versions::SECOND { cx.env.random() } else { 0 };
+    issuer(cx).expect("the state has a secret").issue(group, user, wall, nonce, applied)
 }
 
 /// Lists, raises or disarms alarms. Returns nothing if there is no such alarm to disarm.

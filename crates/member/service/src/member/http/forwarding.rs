@@ -86,6 +86,8 @@ enum Identity {
     User {
         user: String,
         revision: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stamp: Option<u64>,
     },
 }
 
@@ -111,9 +113,9 @@ impl Forwarded {
             Identity::Certificate(name) => {
                 Caller { last_user: Some(name.as_str().into()), certificate: Some(name.into()), ..anonymous }
             }
-            Identity::User { user, revision } => Caller {
+            Identity::User { user, revision, stamp } => Caller {
                 last_user: Some(user.as_str().into()),
-                proof: Some(Proof::Verified(Verified { user, revision })),
+                proof: Some(Proof::Verified(Verified { user, revision, stamp })),
                 ..anonymous
             },
         }
@@ -199,7 +201,7 @@ impl Forwarding {
         assert!(request.origin.hop < Some(hop), "a request makes each hop once");
         let identity = match cx.login().clone() {
             Login::Token(Some(it)) | Login::Password(Some(it)) => {
-                Identity::User { user: it.user, revision: it.revision }
+                Identity::User { user: it.user, revision: it.revision, stamp: it.stamp }
             }
             Login::Certificate(name) => Identity::Certificate(name),
             Login::Anonymous | Login::Token(None) | Login::Password(None) => Identity::Anonymous,

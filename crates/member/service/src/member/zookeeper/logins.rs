@@ -66,7 +66,11 @@ impl Logins {
             )));
         };
 
-        let login = Login::Password(Some(Verified { user: proof.user.clone(), revision: users.revision() }));
+        let login = Login::Password(Some(Verified {
+            user: proof.user.clone(),
+            revision: users.revision(),
+            stamp: None,
+        }));
         cx.charge_to(&proof.user);
         self.sasl = Some((id, login.clone()));
         self.attempts.push_back(Attempt { login, ..Attempt::default() });

@@ -97,3 +97,32 @@ fn a_revocation_ends_the_wait_for_the_value_of_a_lock() {
     root.http("POST /v1/locks/l/claims", json!({"value": "secret"}));
     assert_eq!(reader().status, 403);
 }
+
+#[test]
+fn a_logout_ends_its_token_and_its_streams_on_all_members_and_no_other_login() {
+    let root = Client::root(Host::new(3));
+    let [first, second] = [(); 2].map(|()| root.log_in("root"));
+    let [ended, kept, by_password] = [&first, &second, &root].map(|client| client.at_next().watch("a"));
+
+    assert_eq!(first.at_next().http("POST /v1/logout", "").json, json!({"had-token": true}));
+    for member in 0..3 {
+        assert_eq!(first.at(member).write("default", "k", "v").status, 401);
+        assert_eq!(first.at(member).put("a", "forbidden").err(), Some(Refusal::INVALID_TOKEN));
+        assert_eq!(second.at(member).write("default", "k", "v").status, 200);
+    }
+    root.log_in("root").put("a", "1").unwrap();
+    cancelled(&ended);
+    assert_eq!([kept.next_value(), by_password.next_value()], ["1", "1"]);
+}
+
+#[test]
+fn a_token_stays_ended_after_any_number_of_later_logouts() {
+    let root = single();
+    let tokens = Vec::from_iter((0..40).map(|_| {
+        let token = root.log_in("root");
+        assert_eq!(token.status("POST /v1/logout", ""), 200);
+        token
+    }));
+    assert!(tokens.iter().all(|token| token.show("/v1/keyspaces").status == 401));
+    assert_eq!(root.log_in("root").show("/v1/keyspaces").status, 200);
+}

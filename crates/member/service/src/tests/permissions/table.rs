@@ -202,6 +202,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/recovery", "", Root),
         http("POST /v1/recovery/decisions", json!({}), Root),
         http("POST /v1/upgrade/finalize", "", Root),
+        http("POST /v1/logout", "", User),
         http("POST /v1/ranges", json!({}), Root),
         http("PUT /v1/balancer", json!({}), Root),
         http("GET /v1/participants", "", Root),

@@ -5,6 +5,7 @@ mod health;
 mod keys;
 mod keyspaces;
 mod locks;
+mod logout;
 mod messages;
 mod monitoring;
 mod orders;
@@ -58,6 +59,7 @@ pub(super) static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         recovery::routes,
         store::routes,
         upgrade::routes,
+        logout::routes,
         zookeeper::routes,
     ];
     areas.into_iter().flat_map(|routes| routes()).collect()

@@ -1,0 +1,25 @@
+//! The end of a login.
+
+use super::prelude::*;
+use synod_api::monitoring::LoggedOut;
+use synod_auth::Login;
+
+routes!(
+    /// Log out
+    ///
+    /// Ends the token of this request on all members, with the streams that were opened with it. The user's
+    /// other tokens stay valid.
+    #[route("POST /v1/logout", Access::User, without_space)]
+    fn log_out(cx: &mut Context<'_, '_>) -> Handled<LoggedOut> {
+        let token = match cx.login() {
+            Login::Token(Some(token)) if token.stamp.is_some() => token.clone(),
+            _ => return done(LoggedOut { had_token: false }),
+        };
+        let now = cx.now;
+        let turn = cx.services.logins.schedule_logout(now, &token.user);
+        Wait::new(move |cx| cx.until(turn).map(Ok)).then(move |cx, ()| {
+            let entry = synod_etcd::logout_entry(&token);
+            cx.ask_replica(requests::store(entry)).map(|_, _| Ok(LoggedOut { had_token: true }))
+        })
+    }
+);
