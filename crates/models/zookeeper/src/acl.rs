@@ -12,6 +12,10 @@ use synod_protocols::{Wire, wire_format};
 /// Approximate size of an entry without its name, in bytes.
 const ENTRY_BYTES: usize = 12;
 
+/// Scheme of an identity that matches nothing, and stands for the digests that a command lacks. It needs
+/// cluster version 4.
+pub(crate) const WITHHELD: &str = "withheld";
+
 /// The identities of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
@@ -68,6 +72,11 @@ impl StoredAcl {
 }
 
 impl Caller {
+    /// True if its connection has more digests than these.
+    pub(crate) fn withholds_digests(&self) -> bool {
+        self.ids.iter().any(|id| id.scheme == WITHHELD)
+    }
+
     /// True if the list grants one of the `permissions`.
     pub(crate) fn may(&self, permissions: i32, acl: &StoredAcl) -> bool {
         let grants = |entry: &Acl| entry.permissions & permissions != 0 && self.is(&entry.id);

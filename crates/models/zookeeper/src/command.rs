@@ -130,7 +130,8 @@ pub struct Node {
 pub enum Applied {
     /// The session belongs to the new connection.
     Connected(Attachment),
-    /// Results of the requests, in order. A large lookup and the requests behind it were not executed.
+    /// Results of the requests, in order. A large lookup and the requests behind it were not executed, nor
+    /// those behind a write that a withheld digest might have permitted.
     Written(Vec<Written>),
     /// Result of a step of an import.
     Import(Result<ImportProgress, ImportError>),

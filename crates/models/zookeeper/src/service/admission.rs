@@ -7,7 +7,7 @@
 //! write puts it into one, or is denied by one that names it. That write is then proposed again.
 
 use super::{Access, Client, ConnectionId, Login, Output, Turn};
-use crate::acl::{Caller, digest_id};
+use crate::acl::{Caller, WITHHELD, digest_id};
 use crate::limits::Limit;
 use crate::protocol::{Acl, ErrorCode, Id, Request};
 use crate::sasl;
@@ -97,9 +97,13 @@ impl Admission {
         }
     }
 
-    /// Returns the identities for a command.
-    pub(super) fn disclosed(&self) -> Caller {
-        let ids = self.caller.ids.iter().filter(|id| !self.withheld.contains(id)).cloned().collect();
+    /// Returns the identities for a command with this many requests.
+    pub(super) fn disclosed(&self, requests: usize) -> Caller {
+        let mut ids =
+            Vec::from_iter(self.caller.ids.iter().filter(|id| !self.withheld.contains(id)).cloned());
+        if requests > 1 && self.withholds_digests() {
+            ids.push(Id::new(WITHHELD, ""));
+        }
         Caller { ids, is_super: self.caller.is_super }
     }
 

@@ -80,6 +80,8 @@ pub struct Conditions {
     pub stalled_since: Option<Time>,
     /// Revision of users and roles, if the cluster checks permissions.
     pub users_revision: Option<u64>,
+    /// The cluster's [version](synod_replica::Versions).
+    pub version: u8,
 }
 
 /// An effect that the host must carry out, in order.

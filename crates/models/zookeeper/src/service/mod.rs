@@ -80,6 +80,7 @@ struct Shared {
     watches: Watches,
     stalled_since: Option<Time>,
     users_revision: Option<u64>,
+    version: u8,
     stats: Stats,
 }
 
@@ -88,6 +89,7 @@ struct Turn<'a> {
     now: Time,
     tree: &'a Tree,
     users_revision: Option<u64>,
+    version: u8,
     config: &'a Config,
     watches: &'a mut Watches,
     stats: &'a mut Stats,
@@ -227,6 +229,7 @@ impl Service {
         let Service { connections, shared, .. } = self;
         out.append(&mut self.outputs);
         let changes = tree.take_changes(!connections.all.is_empty());
+        shared.version = conditions.version;
         if shared.users_revision != conditions.users_revision
             || shared.stalled_since != conditions.stalled_since
         {
@@ -315,9 +318,9 @@ impl Service {
 
 impl Shared {
     fn turn<'a>(&'a mut self, now: Time, tree: &'a Tree, out: &'a mut Vec<Output>) -> Turn<'a> {
-        let Shared { users_revision, stalled_since, .. } = *self;
+        let Shared { users_revision, version, stalled_since, .. } = *self;
         let Shared { config, watches, stats, .. } = self;
-        Turn { now, tree, users_revision, config, watches, stats, stalled_since, work_bytes: 0, out }
+        Turn { now, tree, users_revision, version, config, watches, stats, stalled_since, work_bytes: 0, out }
     }
 }
 

@@ -143,12 +143,15 @@ impl DataModel for Tree {
     }
 
     fn required_version(command: &Bytes) -> Option<u8> {
-        if let Command::Write { frames, .. } = Command::from_log(command)?.ok()? {
+        if let Command::Write { frames, caller, .. } = Command::from_log(command)?.ok()? {
             for frame in frames {
                 let (_, request) = Request::decode(frame).ok()?;
                 if matches!(request, Request::Unsupported(_)) {
                     return None;
                 }
+            }
+            if caller.withholds_digests() {
+                return Some(Versions::SECOND);
             }
         }
         Some(Versions::FIRST)
@@ -314,7 +317,14 @@ impl Tree {
                     result
                 }
                 Ok((_, request)) => {
-                    all.push(self.write(context, writer, request)?);
+                    let written = self.write(context, writer, request)?;
+                    // Its connection may propose it again with a digest, and must keep the order.
+                    let may_repeat =
+                        !written.permitted_digests.is_empty() && writer.caller.withholds_digests();
+                    all.push(written);
+                    if may_repeat {
+                        break;
+                    }
                     continue;
                 }
             };

@@ -52,8 +52,10 @@ fn a_digest_reaches_the_log_only_if_an_acl_names_it() {
 
 #[test]
 fn pipelined_writes_keep_their_order_when_one_needs_a_withheld_digest() {
-    for first in [create("/a/b", 0), Request::Multi(vec![create("/a/b", 0)])] {
+    let writes = [create("/a/b", 0), Request::Multi(vec![create("/a/b", 0)])];
+    for (version, first) in [3, 4].into_iter().flat_map(|version| writes.clone().map(|it| (version, it))) {
         let mut member = Member::new();
+        member.conditions.version = version;
         let [owner, writer] = [(); 2].map(|()| member.connect());
         member.run(writer, &[login("u:p"), login("v:unused"), create("/a", 0)]);
         // The ACL changes while the writes are on their way.

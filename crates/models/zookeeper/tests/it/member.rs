@@ -43,7 +43,12 @@ impl Member {
             service: Service::new(config),
             now: Time::ZERO,
             context: Context::default(),
-            conditions: Conditions { is_trusted: true, stalled_since: None, users_revision: None },
+            conditions: Conditions {
+                is_trusted: true,
+                stalled_since: None,
+                users_revision: None,
+                version: synod_replica::Versions::SECOND,
+            },
             has_room: true,
             steps: 0,
             submitted: VecDeque::new(),

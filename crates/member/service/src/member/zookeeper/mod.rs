@@ -155,6 +155,7 @@ impl Job for Turns {
             is_trusted: cx.is_trusted(),
             stalled_since: self.leaderless_since.into_iter().chain(cx.services.health.delayed_since()).min(),
             users_revision: cx.state().users().checked(),
+            version: cx.replica.version(),
         };
         let tree = &mut cx.replica.machine_mut().models_mut().zookeeper;
         let mut outputs = Vec::new();

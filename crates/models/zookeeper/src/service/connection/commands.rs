@@ -10,6 +10,7 @@ use crate::service::interface::Purpose;
 use crate::service::reads::with_watch;
 use crate::service::{ReplicaRequest, Turn};
 use crate::tree::Failure;
+use synod_replica::Versions;
 use synod_replica::model::ModelError;
 
 /// Maximum size of the requests in one command, in bytes. A larger write is sent alone.
@@ -22,9 +23,11 @@ impl Connection {
     /// Proposes the write at the head of the queue, and the requests behind it up to the last write that
     /// fits.
     pub(super) fn propose_writes(&mut self, has_room: bool, turn: &mut Turn<'_>) {
-        let lookups_max = if has_room { self.lookups_max } else { 0 };
-        // No later request may run before a denied write has had its second attempt.
-        let count = if self.admission.withholds_digests() { 1 } else { self.batch_len(lookups_max, turn) };
+        // A lookup needs all digests, and only version 4 ends a command at a write that may need one.
+        let withholds = self.admission.withholds_digests();
+        let lookups_max = if has_room && !withholds { self.lookups_max } else { 0 };
+        let is_alone = withholds && turn.version < Versions::SECOND;
+        let count = if is_alone { 1 } else { self.batch_len(lookups_max, turn) };
         let frames = Vec::from_iter(self.queue.iter().take(count).map(|queued| queued.frame.clone()));
         for frame in &frames {
             let Ok((_, request)) = Request::decode(frame.clone()) else { return self.close(MALFORMED) };
@@ -32,7 +35,7 @@ impl Connection {
         }
 
         let attachment = self.attachment.expect("requests run after the handshake");
-        let caller = self.admission.disclosed();
+        let caller = self.admission.disclosed(count);
         let users_revision = turn.users_revision;
         let limits = turn.config.limits;
         let command = Command::Write { attachment, caller, users_revision, limits, frames };
