@@ -10,8 +10,8 @@
 //!   `http.CrossOriginProtection`, but they also apply to reads, because an open event stream occupies a
 //!   connection.
 //! - **DNS rebinding.** If the name `evil.example` resolves to 127.0.0.1, its pages count as same-site. So a
-//!   server on the loopback interface only answers requests for its own host names. On other interfaces without
-//!   TLS, that holds for browsers, because programs reach a server under any name.
+//!   server on the loopback interface only answers requests for its own host names. On other interfaces
+//!   without TLS, that holds for browsers, because programs reach a server under any name.
 //!
 //! Links from other sites to the server are allowed: opening a document changes nothing, and the linking page
 //! does not see the answer.

@@ -256,7 +256,11 @@ function drawLogin() {
         'div',
         { role: 'status' },
         login.logoutFailure &&
-          notice('warning', 'Your last login has not ended yet, so keep this page open.', login.logoutFailure),
+          notice(
+            'warning',
+            'Your last login has not ended yet, so keep this page open.',
+            login.logoutFailure,
+          ),
       ),
       field({ name: 'user', label: 'User', required: true, autocomplete: 'username' }),
       field({ name: 'password', label: 'Password', type: 'password', autocomplete: 'current-password' }),

@@ -26,8 +26,8 @@ pub(super) fn require(config: &Config, protections: &[String], whose: &str) -> R
         return Ok(());
     }
     Err(Error::Config(vec![format!(
-        "this member would protect the data less than {whose}, because it lacks {missing}. Start it again with \
-         the same TLS options. Only if you mean to give them up, add --allow-weaker-tls"
+        "this member would protect the data less than {whose}, because it lacks {missing}. Start it again \
+         with the same TLS options. Only if you mean to give them up, add --allow-weaker-tls"
     )]))
 }
 

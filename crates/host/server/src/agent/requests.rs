@@ -36,8 +36,9 @@ const JSON_VALUES_MAX: usize = 100_000;
 /// Time for which a new session waits for the node, since applications often start together with the agent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-const LOOPBACK_ONLY: &str = "Permission denied: this agent serves only clients on loopback until it learns that \
-    the cluster has run `synod auth enable`. With --allow-unauthenticated, it serves everybody who can connect";
+const LOOPBACK_ONLY: &str = "Permission denied: this agent serves only clients on loopback until it learns \
+    that the cluster has run `synod auth enable`. With --allow-unauthenticated, it serves everybody who can \
+    connect";
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream, connection: Arc<ClientConnection>) {

@@ -202,7 +202,7 @@ pub(super) fn build(
     .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
     let incomplete = registration::incomplete(machine.registry()).into_iter().map(|name| {
-        format!("The backup has no credentials of the participant {name}: run `synod participant add` for it again.")
+        format!("The backup has no credentials of {name}: run `synod participant add` for it again.")
     });
     let incomplete = incomplete.collect();
     new.finish(machine, &weak, &identity)?;

@@ -54,9 +54,7 @@ pub enum FileError {
     Damaged,
     /// It has registrations of the node with this name. Only an operator knows if the machine was renamed, or
     /// was made from the image of another one.
-    #[error(
-        "it has the registrations of the node {0:?}. If that is this machine, keep its name with --node {0}"
-    )]
+    #[error("it has registrations of the node {0:?}. If that is this machine, pass --node {0}")]
     OtherNode(String),
 }
 

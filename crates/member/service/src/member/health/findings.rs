@@ -231,8 +231,8 @@ kinds! {
         code: "port-open",
         severity: Warning,
         title: "{member} is open to everybody who can reach it",
-        remedy: "For clients, run `synod auth enable` or require certificates. For peers, use certificates or \
-            a shared secret. See docs/how-to/security.md.",
+        remedy: "For clients, run `synod auth enable` or require certificates. For peers, use certificates \
+            or a shared secret. See docs/how-to/security.md.",
     }
     SHARE_EXHAUSTED {
         code: "share-exhausted",

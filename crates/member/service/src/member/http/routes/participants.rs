@@ -209,8 +209,8 @@ fn prepared_work(
         return done(None);
     };
     if registration::of(&external).is_none() {
-        let why = "lacks its credentials, so it is unknown if it has prepared transactions. Register it again. \
-                   If it is lost for good, remove it with force";
+        let why = "lacks its credentials, so it is unknown if it has prepared transactions. Register it \
+                   again. If it is lost for good, remove it with force";
         return done((!force).then(|| format!("{} {why}", external.name)));
     }
     let ExternalParticipant { id, name, .. } = external;
