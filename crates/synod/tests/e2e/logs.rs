@@ -103,7 +103,7 @@ fn the_audit_log_follows_its_name_with_and_without_sighup() {
     let record = |role: &str| {
         let body = json!({"name": role}).to_string();
         let add = || exchange(&clients, &Method::POST, "/v3/auth/role/add", &[], &body);
-        until("the role is added", &|| add().is_ok_and(|answer| answer.status.is_success()));
+        until("the role is added", &|| add().is_some_and(|answer| answer.status.is_success()));
         until("it is recorded", &|| has(&audit, role));
     };
 

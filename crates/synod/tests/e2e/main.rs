@@ -23,6 +23,8 @@ mod locks;
 mod logs;
 mod members;
 #[cfg(target_os = "linux")]
+mod other_machines;
+#[cfg(target_os = "linux")]
 mod power_loss;
 mod readers_gone;
 mod referrals;
