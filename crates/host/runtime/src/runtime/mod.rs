@@ -54,6 +54,7 @@ pub use events::role_name;
 pub use handle::RequestError;
 pub use members::Peers;
 pub use peer_calls::{PeerCall, PeerCallError};
+pub use protection::record_protections;
 pub use running::{Running, Stop, bootstrap_restored, is_public, listen};
 pub use service::{Listener, Service};
 pub use synod_replica::address::MemberInfo;

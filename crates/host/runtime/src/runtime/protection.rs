@@ -22,7 +22,7 @@ pub(super) fn require(config: &Config, protections: &[String], whose: &str) -> R
         return Ok(());
     }
     if config.allows_weaker_tls {
-        tracing::warn!("starts without {missing}, unlike {whose}");
+        tracing::warn!("protects the data less than {whose}, because it lacks {missing}");
         return Ok(());
     }
     Err(Error::Config(vec![format!(
@@ -42,14 +42,18 @@ pub(super) fn keep(config: &Config) -> Result<(), Error> {
         text => text.map_err(failed)?,
     };
     let last = Vec::from_iter(String::from_utf8_lossy(&text).lines().map(str::to_owned));
-    require(config, &last, "at its last start")?;
+    require(config, &last, "before")?;
     if last != config.protections {
-        write(&config.data_dir, &config.protections).map_err(failed)?;
+        record_protections(&config.data_dir, &config.protections).map_err(failed)?;
     }
     Ok(())
 }
 
-fn write(directory: &Path, protections: &[String]) -> io::Result<()> {
+/// Records the protections that the next start in a data directory must have.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn record_protections(directory: &Path, protections: &[String]) -> io::Result<()> {
     let draft = directory.join(FILE).with_extension("new");
     let mut file = File::create(&draft)?;
     protections.iter().try_for_each(|name| writeln!(file, "{name}"))?;

@@ -5,6 +5,7 @@
 //! | `synod` | `header` | the [`Header`] |
 //! | `synod` | `ff` and number:8 | a part of the state: pairs that ascend from part to part |
 //! | `synod_keyspaces` | id:8 and number:8 | a part of the [`Contents`] of a causal or eventual keyspace |
+//! | `synod_protection` | the name of a TLS option that the restored members must have too | nothing |
 //! | `synod_ranges` | number:8 | with several groups: pairs with the receipts and values of all ranges |
 //!
 //! They contain everything for which etcd's buckets have no place.
@@ -26,6 +27,8 @@ use synod_replica::metadata::Metadata;
 pub(super) const BUCKET: &str = "synod";
 /// Name of the bucket for causal and eventual keyspaces.
 pub(super) const KEYSPACES_BUCKET: &str = "synod_keyspaces";
+/// Name of the bucket for the member's [protections](synod_runtime::config::Config::protections).
+pub(super) const PROTECTION_BUCKET: &str = "synod_protection";
 /// Name of the bucket for the values of all groups.
 pub(super) const EXPORT_BUCKET: &str = "synod_ranges";
 
@@ -158,6 +161,17 @@ pub(super) fn read_keyspaces<F: Read + Seek>(
         keyspaces.insert(id, Contents::from_bytes(bytes.into()).map_err(|why| damaged(&why.to_string()))?);
     }
     Ok(keyspaces)
+}
+
+/// Reads the protections of the member that has sent a snapshot. Error messages begin with a verb: their
+/// subject is the file.
+pub(super) fn read_protections<F: Read + Seek>(database: &mut Database<F>) -> Result<Vec<String>, String> {
+    let mut pairs = database.bucket(PROTECTION_BUCKET.as_bytes()).map_err(|why| damaged(&why))?;
+    let mut names = Vec::new();
+    while let Some(pair) = pairs.next_pair().map_err(|why| damaged(&why))? {
+        names.push(String::from_utf8_lossy(&pair.key).into_owned());
+    }
+    Ok(names)
 }
 
 /// True if these bytes are a database with a valid bucket of Synod. They are a snapshot without its hash.

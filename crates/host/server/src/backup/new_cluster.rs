@@ -10,6 +10,7 @@ use synod_replica::identity::{Admission, Charter, Identity, MemberRecord, Origin
 use synod_replica::{ClusterId, LogProtocol};
 use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::{Draft, UNFINISHED, copy};
+use synod_runtime::runtime::record_protections;
 use synod_runtime::{Error, keys};
 use synod_service::Machine;
 use synod_service::backup::NewCluster;
@@ -115,6 +116,13 @@ impl NewDirectory {
     /// Returns the description of the cluster.
     pub(super) fn cluster(&self) -> NewCluster {
         self.cluster.clone()
+    }
+
+    /// Makes the first start of each member require the TLS options of the old cluster.
+    pub(super) fn require(&self, protections: &[String]) -> Result<(), Error> {
+        self.drafts.iter().filter(|_| !protections.is_empty()).try_for_each(|draft| {
+            record_protections(draft.path(), protections).map_err(draft.failed("cannot be written"))
+        })
     }
 
     /// Completes the directory, durably. The state is that of a bootstrapped cluster. `keyspaces` are the

@@ -3,7 +3,7 @@
 use super::bolt::Database;
 use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
-use super::format::{Header, OF_ETCD, OwnParts, damaged, read_keyspaces};
+use super::format::{Header, OF_ETCD, OwnParts, damaged, read_keyspaces, read_protections};
 use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
 use std::path::Path;
@@ -183,6 +183,7 @@ pub(super) fn build(
     let gaps = machine.keyspaces().backup_gaps().map_err(|error| failed(error.into()))?;
     let missing = gaps.map(|gaps| describe_gaps(&gaps, machine.registry())).unwrap_or_default();
     let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
+    new.require(&read_protections(&mut database).map_err(bad)?)?;
     let mut highest = NodeId(0);
     let mut weak = Vec::new();
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {

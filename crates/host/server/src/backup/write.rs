@@ -6,11 +6,12 @@
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
-use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART};
+use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART, PROTECTION_BUCKET};
 use super::scratch::ScratchFile;
 use super::sorter::Sorter;
 use bytes::Bytes;
 use prost::Message;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, Write};
 use std::{fmt, mem};
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) auth: Auth,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
     pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
+    /// The member's [protections](synod_runtime::config::Config::protections).
+    pub(crate) protections: BTreeSet<String>,
     /// Parts of the export, in a cluster with several groups.
     pub(crate) export: std::cell::RefCell<Option<tokio::sync::mpsc::Receiver<Vec<u8>>>>,
 }
@@ -114,6 +117,11 @@ pub(crate) fn write(
     }
     bucket.end()?;
     write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
+    if !context.protections.is_empty() {
+        let mut bucket = writer.bucket(PROTECTION_BUCKET);
+        context.protections.iter().try_for_each(|name| bucket.put(name.clone().into_bytes(), Vec::new()))?;
+        bucket.end()?;
+    }
     if let Some(mut parts) = context.export.take() {
         let mut bucket = writer.bucket(EXPORT_BUCKET);
         for (number, part) in (0_u64..).zip(std::iter::from_fn(|| parts.blocking_recv())) {

@@ -7,7 +7,7 @@ use synod_runtime::tls::Security;
 impl Config {
     /// Returns the flags of the options in use that keep strangers from the data. Members exchange and store
     /// these names, so they must not change.
-    pub(super) fn protections(&self) -> Vec<String> {
+    pub(crate) fn protections(&self) -> Vec<String> {
         let has_names = |it: &Security| !it.allowed_cn.is_empty() || !it.allowed_hostname.is_empty();
         let clients = &self.client_transport_security;
         let peers = &self.peer_transport_security;
@@ -19,10 +19,6 @@ impl Config {
             ("trusted-ca-file", has_mtls),
             ("client-crl-file", has_mtls && clients.crl_file.is_some()),
             ("client-cert-allowed-cn or --client-cert-allowed-hostname", has_mtls && has_names(clients)),
-            (
-                "peer-cert-file or --peer-secret-file",
-                peers.cert_file.is_some() || self.peer_secret_file.is_some(),
-            ),
             ("peer-crl-file", peers.crl_file.is_some()),
             ("peer-cert-allowed-cn or --peer-cert-allowed-hostname", has_names(peers)),
         ];

@@ -212,6 +212,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         leases: store.leases().clone(),
         auth: store.auth().clone(),
         keyspaces,
+        protections: member.config.protections().into_iter().collect(),
         export: RefCell::default(),
     };
     let estimate = state.files().stored_bytes();

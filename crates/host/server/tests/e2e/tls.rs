@@ -487,6 +487,31 @@ fn a_new_member_needs_the_protections_of_its_cluster() {
 }
 
 #[test]
+fn a_restored_member_needs_the_protections_of_its_backup() {
+    let backups = tempfile::tempdir().expect("a directory");
+    let mut secured = Secured::with(|config| config.backup_dir = Some(backups.path().to_owned()));
+    let file = until("a backup is saved", || {
+        let mut files = std::fs::read_dir(backups.path()).ok()?.flatten().map(|entry| entry.path());
+        files.find(|file| {
+            file.extension().is_some_and(|it| it == "snapshot") && secured.cluster.has_logged("saved and")
+        })
+    });
+    let cluster = &mut secured.cluster;
+    cluster.down(0);
+    let config = &mut cluster.configs[0];
+    config.data_dir.set_extension("restored");
+    let founders = synod_server::Founders::One(&config.members[0]);
+    synod_server::restore_snapshot(&file, &config.data_dir, founders, None, Default::default())
+        .expect("restored");
+
+    let full = std::mem::take(&mut config.client_transport_security);
+    assert!(cluster.try_up(0).is_err_and(|refused| refused.to_string().contains("--trusted-ca-file")));
+    cluster.configs[0].client_transport_security = full;
+    cluster.up(0);
+    secured.good_client("good", 12);
+}
+
+#[test]
 fn a_restart_gives_up_a_protection_only_when_it_is_told_to() {
     let mut secured = Secured::start();
     secured.good_client("good", 12);
