@@ -59,8 +59,9 @@ pub struct Agent {
     pub listen_dns: String,
     /// Serve other machines while the cluster's authentication is not enabled. Everybody who can connect
     /// may then read and change all of Consul's data
-    #[arg(long, env = "SYNOD_AGENT_ALLOW_UNAUTHENTICATED")]
-    pub allow_unauthenticated: bool,
+    #[arg(long, env = "SYNOD_AGENT_ALLOW_UNAUTHENTICATED", value_name = "BOOL", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub allow_unauthenticated: Option<bool>,
     /// Networks to which checks may connect, in addition to loopback and this machine's address
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
@@ -87,7 +88,7 @@ pub fn run(options: Agent) -> Done {
         advertise: options.advertise,
         listen: options.listen_consul,
         dns_listen: options.listen_dns,
-        allows_unauthenticated: options.allow_unauthenticated,
+        allows_unauthenticated: options.allow_unauthenticated.unwrap_or_default(),
         check_networks: options.check_networks,
         authorization: options.login.basic().map_err(|why| Failure::Usage(why.to_string()))?,
         tls: options.tls.into(),

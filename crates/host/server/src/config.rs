@@ -215,6 +215,11 @@ impl Config {
         self.listen_peers.as_deref().or_else(|| Some(self.me()?.peers.as_str())).unwrap_or("127.0.0.1:2380")
     }
 
+    /// True if a client without a certificate is served only while authentication is enabled.
+    pub(crate) fn needs_authentication(&self, client: Option<SocketAddr>) -> bool {
+        client.is_none_or(is_public) && !self.allow_unauthenticated
+    }
+
     /// Returns the listen address for peers, if other machines can connect there without any proof.
     pub(crate) fn unprotected_peer_address(&self) -> Option<SocketAddr> {
         let is_protected =

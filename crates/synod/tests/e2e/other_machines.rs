@@ -18,6 +18,7 @@ const PRELUDE: &str = r#"
             --listen-consul 0.0.0.0:8500 "$@" >&2 &
         await 200 127.0.0.1:2379/readyz
     }
+    export SYNOD_ENDPOINTS=127.0.0.1:2379
     keys=192.0.2.1:2379/v1/keyspaces/default/keys
 "#;
 

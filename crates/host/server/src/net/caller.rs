@@ -5,7 +5,6 @@ use crate::config::Config;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use synod_auth::Proof;
-use synod_runtime::runtime::is_public;
 use synod_runtime::tls::Stream;
 use synod_service::member;
 
@@ -27,12 +26,11 @@ impl Caller {
         let common_name = stream.common_name().filter(|_| config.certificate_login).map(Arc::from);
         common_name.iter().for_each(|user| connection.memory.log_in(user));
         let address = stream.socket().peer_addr().ok();
-        let is_stranger = address.is_none_or(is_public) && stream.certificates().is_empty();
         Caller {
             connection: Arc::clone(connection),
             address,
             common_name,
-            needs_authentication: is_stranger && !config.allow_unauthenticated,
+            needs_authentication: stream.certificates().is_empty() && config.needs_authentication(address),
             copies: 0,
         }
     }

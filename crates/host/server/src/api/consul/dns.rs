@@ -16,7 +16,6 @@ use std::time::Duration;
 use synod_consul::Refusal;
 use synod_consul::dns::{DOMAIN, Lookup, Srv, Target, lookup};
 use synod_runtime::os::clock;
-use synod_runtime::runtime::is_public;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::Stream;
 use synod_service::member::groups::GroupRejection;
@@ -84,7 +83,7 @@ pub(crate) async fn serve_udp(handle: Handle, socket: UdpSocket) {
             // Each address takes turns like a connection. The ids of real ones are small.
             connection: ConnectionId(hasher.hash_one(client.ip()) | (1 << 63)),
             address: Some(client),
-            needs_authentication: is_public(client) && !handle.config().allow_unauthenticated,
+            needs_authentication: handle.config().needs_authentication(Some(client)),
             deadline: Some(clock::now() + UDP_TIMEOUT),
             ..Caller::default()
         };

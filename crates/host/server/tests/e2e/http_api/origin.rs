@@ -67,7 +67,7 @@ fn requests_for_other_host_names_are_refused_on_loopback() {
         let answer = exchange(&endpoint, "GET", "/version", &[("host", &host)], "").expect("an answer");
         assert_eq!(answer.status, status, "{host}: {answer:?}");
         if status == 403 {
-            refused(&answer, "--listen-clients");
+            refused(&answer, "--allow-origin");
         }
     }
 }
