@@ -361,7 +361,9 @@ impl Machine {
         if is_offline {
             cluster.run.reach(REGISTERED_OFFLINE);
         }
-        let caller = process.runner.caller(Token("root".into()), (!is_offline).then(Permissions::default));
+        // The agent forgets any other token at a restart, and then refuses changes until it reaches a member.
+        let token = Token(format!("{}root", Token::TICKET_SCHEME));
+        let caller = process.runner.caller(token, (!is_offline).then(Permissions::default));
         let caller = caller.expect("it has a token");
         let executed = process.runner.execute(Time(cluster.run.now), &caller, Command::Txn { ops });
         cluster
