@@ -26,6 +26,9 @@ its heartbeats and for DNS. See docs/reference/consul.md.
 On SIGTERM or SIGINT the agent leaves the catalog, which frees its locks. On
 SIGHUP it exits without leaving, and loses nothing if it is back within 10 s.";
 
+/// Beginning of the name of the default data directory.
+const DIR_PREFIX: &str = "agent-";
+
 /// Options of `synod agent`.
 #[derive(Args, Debug)]
 pub struct Agent {
@@ -33,7 +36,7 @@ pub struct Agent {
     /// those of the other members
     #[arg(long, env = "SYNOD_AGENT_JOIN", value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub join: Vec<String>,
-    /// Directory for the registrations and their tokens [default: agent-NODE-HOST-PORT.data, from --node and
+    /// Directory for the registrations [default: agent-NODE-HOST-PORT.data, from --node and
     /// --listen-consul]
     #[arg(long, env = "SYNOD_AGENT_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -54,6 +57,11 @@ pub struct Agent {
     /// Listen address for DNS over UDP and TCP
     #[arg(long, env = "SYNOD_AGENT_LISTEN_DNS", value_name = "HOST:PORT", default_value = "127.0.0.1:8600")]
     pub listen_dns: String,
+    /// Serve other machines while the cluster's authentication is not enabled. Everybody who can connect
+    /// may then read and change all of Consul's data
+    #[arg(long, env = "SYNOD_AGENT_ALLOW_UNAUTHENTICATED", value_name = "BOOL", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub allow_unauthenticated: Option<bool>,
     /// Networks to which checks may connect, in addition to loopback and this machine's address
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
@@ -70,14 +78,17 @@ pub struct Agent {
 pub fn run(options: Agent) -> Done {
     let node = options.node.map_or_else(host_name, Ok)?;
     // Several agents may run in one directory.
-    let default_dir = format!("agent-{node}-{}.data", options.listen_consul).replace([':', '/'], "-");
+    let suffix = format!("-{}.data", options.listen_consul).replace([':', '/'], "-");
+    let default_dir = format!("{DIR_PREFIX}{node}{suffix}").replace([':', '/'], "-");
     let config = AgentConfig {
         members: options.join,
+        former_data_dirs: if options.data_dir.is_none() { default_dirs(&suffix) } else { Vec::new() },
         data_dir: options.data_dir.unwrap_or(default_dir.into()),
         node,
         advertise: options.advertise,
         listen: options.listen_consul,
         dns_listen: options.listen_dns,
+        allows_unauthenticated: options.allow_unauthenticated.unwrap_or_default(),
         check_networks: options.check_networks,
         authorization: options.login.basic().map_err(|why| Failure::Usage(why.to_string()))?,
         tls: options.tls.into(),
@@ -100,6 +111,13 @@ pub fn run(options: Agent) -> Done {
         AgentError::Directory { .. } | AgentError::File { .. } => Failure::Storage(why.to_string()),
         _ => Failure::Usage(why.to_string()),
     })
+}
+
+/// Returns the default data directories of all nodes that have listened at the same address.
+fn default_dirs(suffix: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(".").into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.starts_with(DIR_PREFIX) && name.ends_with(suffix)).map(PathBuf::from).collect()
 }
 
 fn host_name() -> Result<String, Failure> {

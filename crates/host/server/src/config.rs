@@ -18,9 +18,11 @@ pub use units::{parse_duration, parse_size};
 pub use url::Url;
 pub use value::Arity;
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 use synod_engine::StateOptions;
 use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, check_listen, is_wildcard, units};
+use synod_runtime::runtime::is_public;
 
 /// Maximum size of a gRPC call's headers. A call with more is refused.
 pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -141,6 +143,8 @@ impl Config {
             peer_secret_file: self.peer_secret_file.clone(),
             allows_plain_peers: self.allows_plain_peers,
             peer_auto_tls: self.peer_auto_tls,
+            protections: self.protections(),
+            allows_weaker_tls: self.allow_weaker_tls,
             heartbeat: self.heartbeat,
             election_timeout: self.election_timeout,
             request_timeout: self.request_timeout,
@@ -209,6 +213,18 @@ impl Config {
     /// Returns the listen address for peers.
     pub fn peer_address(&self) -> &str {
         self.listen_peers.as_deref().or_else(|| Some(self.me()?.peers.as_str())).unwrap_or("127.0.0.1:2380")
+    }
+
+    /// True if a client without a certificate is served only while authentication is enabled.
+    pub(crate) fn needs_authentication(&self, client: Option<SocketAddr>) -> bool {
+        client.is_none_or(is_public) && !self.allow_unauthenticated
+    }
+
+    /// Returns the listen address for peers, if other machines can connect there without any proof.
+    pub(crate) fn unprotected_peer_address(&self) -> Option<SocketAddr> {
+        let is_protected =
+            self.peer_transport_security.cert_file.is_some() || self.peer_secret_file.is_some();
+        self.peer_address().parse().ok().filter(|address| !is_protected && is_public(*address))
     }
 
     /// Returns all configured members, both initial and joined.

@@ -22,6 +22,8 @@ pub enum Proof {
         /// The password.
         password: Password,
     },
+    /// The ticket with which an agent publishes a service. No other request accepts it.
+    Ticket(String),
     /// The member that forwards the request has verified the proof. It ends like a token.
     Verified(Verified),
 }
@@ -51,7 +53,11 @@ pub struct Verified {
     pub user: String,
     /// Revision of users and roles at the verification.
     pub revision: u64,
+    /// The number that tells a token from the user's others. `None` for a password.
+    pub stamp: Option<u64>,
 }
+
+synod_protocols::wire_format!(struct Verified { user, revision, stamp });
 
 impl Login {
     /// Returns the user whose proof was accepted, even if it has ended since.
@@ -66,13 +72,14 @@ impl Login {
     /// Returns the user, or `None` for a request without one.
     ///
     /// # Errors
-    /// The proof is invalid, or has ended: see [`Auth::accepts_token`].
+    /// The proof is invalid, or has ended: see [`Auth::accepts_token`] and [`Auth::has_logged_out`].
     pub fn user(&self, auth: &Auth) -> Result<Option<&str>, AuthError> {
         match self {
             Login::Anonymous => Ok(None),
             Login::Certificate(name) => Ok(Some(name)),
             Login::Token(Some(verified)) | Login::Password(Some(verified))
-                if auth.accepts_token(&verified.user, verified.revision) =>
+                if auth.accepts_token(&verified.user, verified.revision)
+                    && !auth.has_logged_out(verified) =>
             {
                 Ok(Some(&verified.user))
             }
@@ -150,7 +157,7 @@ mod tests {
         let parsed = |text: &str| match Proof::parse(text) {
             Proof::Token(token) => format!("token {token}"),
             Proof::Password { user, password } => format!("{user} with {}", password.0),
-            Proof::Verified(_) => panic!("no client can claim that"),
+            Proof::Ticket(_) | Proof::Verified(_) => panic!("no client can claim that"),
         };
         assert_eq!(parsed(&basic_authorization("ann", "a:b")), "ann with a:b");
         assert_eq!(parsed("basic YW5uOg=="), "ann with ");

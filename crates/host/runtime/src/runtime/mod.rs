@@ -13,6 +13,7 @@
 //! | file | content |
 //! |---|---|
 //! | `running.rs`, `admission.rs` | a member's thread from start to end; admission of a blank data directory |
+//! | `protection.rs` | refusal of a start with weaker TLS options than before, or than the cluster has |
 //! | `event_loop.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
@@ -37,6 +38,7 @@ mod introduction;
 mod members;
 mod peer_calls;
 mod peers;
+mod protection;
 mod request_times;
 mod running;
 mod scrub;
@@ -53,6 +55,7 @@ pub use events::role_name;
 pub use handle::RequestError;
 pub use members::Peers;
 pub use peer_calls::{PeerCall, PeerCallError};
+pub use protection::record_protections;
 pub use running::{Running, Stop, bootstrap_restored, is_public, listen};
 pub use service::{Listener, Service};
 pub use synod_replica::address::MemberInfo;

@@ -12,6 +12,7 @@ use super::secure::{ReadHalf, WriteHalf, split};
 use crate::metrics::Histogram;
 use crate::os::{close_when_silent, close_when_stuck};
 use crate::task::lock;
+use crate::tls::Presented;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -39,6 +40,8 @@ pub struct Connection {
     pub(crate) key: u64,
     /// Incarnation of the peer, and its earlier starts.
     pub introduction: Introduction,
+    /// The peer's certificates.
+    pub(crate) presented: Presented,
     write: Arc<WriteHalf>,
     read: Option<(ReadHalf, FrameBuffer)>,
     /// The frame of which only a part has arrived, if any. The task that reads updates it.
@@ -56,11 +59,13 @@ impl Connection {
     pub(crate) fn new(met: Handshake) -> Connection {
         let Handshake { number, key, stream, mut buffer, theirs } = met;
         buffer.trust();
+        let presented = Presented::by(&stream);
         let (read, write) = split(stream);
         Connection {
             number,
             key,
             introduction: theirs.introduction,
+            presented,
             write: Arc::new(write),
             read: Some((read, buffer)),
             arriving: Rc::default(),
@@ -417,12 +422,14 @@ mod tests {
         tune(&socket, TIMEOUT).expect("options");
         let (stream, _) = listener.accept().expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        let socket = Stream::Plain(socket);
         let mut link = Link::new(NodeId(2), TIMEOUT);
         link.connect(Some(Connection {
             number: 1,
             key: 1,
             introduction: Introduction::default(),
-            write: Arc::new(split(Stream::Plain(socket)).1),
+            presented: Presented::by(&socket),
+            write: Arc::new(split(socket).1),
             read: None,
             arriving: Rc::default(),
             tunnels: HashMap::new(),

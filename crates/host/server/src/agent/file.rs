@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use synod_consul::agent::{AgentFile, Runner, Start};
+use synod_consul::agent::{AgentFile, FileError, Runner, Start};
 use synod_storage::{create_private, sync_directory, sync_parents};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -62,9 +62,19 @@ impl Store {
     }
 }
 
+/// Refuses to abandon the registrations in a directory that the agent has used under another name.
+pub(super) fn check_former(directory: &Path, start: Start) -> Result<(), AgentError> {
+    let path = directory.join(NAME);
+    let is_unused = File::open(directory).is_ok_and(|lock| lock.try_lock_shared().is_ok());
+    match AgentFile::open(fs::read(&path).ok().filter(|_| is_unused).map(Bytes::from), start) {
+        Err(source @ FileError::OtherNode(_)) => Err(AgentError::File { path, source }),
+        _ => Ok(()),
+    }
+}
+
 fn write(directory: &Path, content: &[u8]) -> io::Result<()> {
     let draft = directory.join(NAME).with_extension("new");
-    // The content has the tokens of applications.
+    // The content has the tickets of applications.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
     file.write_all(content)?;
     file.sync_all()?;

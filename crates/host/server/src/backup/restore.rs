@@ -3,7 +3,9 @@
 use super::bolt::Database;
 use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
-use super::format::{Header, OF_ETCD, OwnParts, another_version, read_keyspaces, read_unreported};
+use super::format::{
+    Header, OF_ETCD, OwnParts, another_version, read_keyspaces, read_protections, read_unreported,
+};
 use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
 use std::path::Path;
@@ -20,6 +22,7 @@ use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::parent;
 use synod_service::Machine;
 use synod_service::backup::{self, BootstrapError, ConversionError, RevisionBump, Skip};
+use synod_service::member::transactions::registration;
 use tempfile::TempDir;
 
 /// Beginning of the name of a trial restore's temporary directory.
@@ -195,6 +198,7 @@ pub(super) fn build(
         )
     }));
     let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
+    new.require(&read_protections(&mut database).map_err(bad)?)?;
     let mut highest = NodeId(0);
     let mut weak = Vec::new();
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
@@ -213,11 +217,15 @@ pub(super) fn build(
     )
     .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
+    let incomplete = registration::incomplete(machine.registry()).into_iter().map(|name| {
+        format!("The backup has no credentials of {name}: run `synod participant add` for it again.")
+    });
+    let incomplete = incomplete.collect();
     new.finish(machine, &weak, &identity)?;
     Ok(Built {
         charter: identity.charter,
         revision,
-        left: [missing.clone(), told(&unfinished)].concat(),
+        left: [missing.clone(), told(&unfinished), incomplete].concat(),
         missing,
     })
 }

@@ -6,11 +6,14 @@
 
 use super::bolt_writer::{Bucket, Writer};
 use super::etcd::Lease;
-use super::format::{BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART, UNREPORTED_BUCKET};
+use super::format::{
+    BUCKET, EXPORT_BUCKET, HEADER, Header, KEYSPACES_BUCKET, PART, PROTECTION_BUCKET, UNREPORTED_BUCKET,
+};
 use super::scratch::ScratchFile;
 use super::sorter::Sorter;
 use bytes::Bytes;
 use prost::Message;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, Write};
 use std::{fmt, mem};
@@ -24,7 +27,7 @@ use synod_protocols::wire::put_bytes;
 use synod_protocols::{Reader, Wire};
 use synod_replica::Part;
 use synod_replica::leases::Leases;
-use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs, ReadPart};
+use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs, ReadPart, without_credentials};
 
 /// Number of bytes after which the writer checks that it may continue.
 const CHECK_BYTES: usize = 16 << 20;
@@ -41,7 +44,9 @@ pub(crate) struct Context {
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
     pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
     /// Names of the members that may have further writes to those keyspaces.
-    pub(crate) unreported: std::collections::BTreeSet<String>,
+    pub(crate) unreported: BTreeSet<String>,
+    /// The member's [protections](synod_runtime::config::Config::protections).
+    pub(crate) protections: BTreeSet<String>,
     /// Parts of the export, in a cluster with several groups.
     pub(crate) export: std::cell::RefCell<Option<tokio::sync::mpsc::Receiver<Vec<u8>>>>,
 }
@@ -116,6 +121,11 @@ pub(crate) fn write(
     }
     bucket.end()?;
     write_keyspaces(writer.bucket(KEYSPACES_BUCKET), &context.keyspaces, &mut check)?;
+    if !context.protections.is_empty() {
+        let mut bucket = writer.bucket(PROTECTION_BUCKET);
+        context.protections.iter().try_for_each(|name| bucket.put(name.clone().into_bytes(), Vec::new()))?;
+        bucket.end()?;
+    }
     if let Some(mut parts) = context.export.take() {
         let mut bucket = writer.bucket(EXPORT_BUCKET);
         for (number, part) in (0_u64..).zip(std::iter::from_fn(|| parts.blocking_recv())) {
@@ -180,7 +190,7 @@ fn sort_own<C: Fn() -> io::Result<()>>(
         }
         let Some((key, value)) = pair else { return Ok(()) };
         put_bytes(&mut part, &key);
-        put_bytes(&mut part, &value);
+        put_bytes(&mut part, &without_credentials(&key, value).map_err(invalid)?);
     }
 }
 

@@ -216,6 +216,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         auth: store.auth().clone(),
         keyspaces,
         unreported,
+        protections: member.config.protections().into_iter().collect(),
         export: RefCell::default(),
     };
     let estimate = state.files().stored_bytes();

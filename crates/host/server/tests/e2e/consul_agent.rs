@@ -21,7 +21,7 @@ pub(crate) struct Agent {
     pub ports: Config,
     thread: JoinHandle<()>,
     stop: oneshot::Sender<Stop>,
-    config: AgentConfig,
+    pub config: AgentConfig,
     directory: Arc<TempDir>,
 }
 
@@ -65,12 +65,17 @@ impl Agent {
 
     /// Stops the agent, and starts it again with its file after `meanwhile`.
     fn restart(self, stop: Stop, meanwhile: impl FnOnce()) -> Agent {
+        let agent = self.begin_restart(stop, meanwhile);
+        surely(&agent.ports, "GET", "agent/self", &Value::Null);
+        agent
+    }
+
+    /// Same as [`Agent::restart`], without a request that would need a login.
+    pub(crate) fn begin_restart(self, stop: Stop, meanwhile: impl FnOnce()) -> Agent {
         self.stop.send(stop).expect("it runs");
         self.thread.join().expect("it ends");
         meanwhile();
-        let agent = Agent::run(self.ports, self.config, self.directory);
-        surely(&agent.ports, "GET", "agent/self", &Value::Null);
-        agent
+        Agent::run(self.ports, self.config, self.directory)
     }
 
     fn put(&self, target: &str, body: Value) -> Value {
@@ -117,6 +122,28 @@ fn a_restarted_agent_runs_the_checks_that_were_registered_before() {
     let agent = agent.restart(Stop::Restart, || application.down(0));
     agent.await_dns(ResponseCode::NXDomain);
     application.up(0);
+    agent.await_dns(ResponseCode::NoError);
+}
+
+#[test]
+fn a_renamed_agent_refuses_its_old_directory_and_a_new_one_beside_it() {
+    let cluster = Cluster::with(1, open_ports);
+    let agent = Agent::start(&cluster, |_| {});
+    agent.put("agent/service/register", json!({"Name": "db"}));
+    let renamed = AgentConfig { node: "renamed".to_owned(), ..agent.config.clone() };
+    let beside = AgentConfig {
+        data_dir: renamed.data_dir.with_extension("renamed"),
+        former_data_dirs: vec![renamed.data_dir.clone()],
+        ..renamed.clone()
+    };
+
+    let agent = agent.restart(Stop::Leave, || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        for config in [renamed, beside] {
+            let refused = runtime.block_on(agent::run(config, async { Stop::Restart })).expect_err("refused");
+            assert!(refused.to_string().contains("--node app"), "{refused}");
+        }
+    });
     agent.await_dns(ResponseCode::NoError);
 }
 

@@ -347,6 +347,57 @@ fn a_member_with_an_untrusted_or_revoked_certificate_takes_no_part() {
 }
 
 #[test]
+fn a_revocation_closes_the_open_connections_of_that_client_and_of_no_other() {
+    let secured = Secured::start();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let connect = |client: Client| {
+        let stream = runtime.block_on(dial(&secured.endpoint(), Some(&client), Protocol::Http2));
+        let (sender, connection) =
+            runtime.block_on(h2::client::handshake(stream.expect("TLS"))).expect("HTTP/2");
+        (sender, runtime.spawn(connection))
+    };
+    let (_stolen, closed) = connect(secured.good_client("stolen", 14));
+    let (mut good, _) = connect(secured.good_client("good", 15));
+
+    secured.authority.revoke(&secured.revoked, &[13, 14]);
+    runtime.block_on(async {
+        assert!(tokio::time::timeout(TIMEOUT, closed).await.is_ok(), "the connection stays open");
+        let request = http::Request::post("https://127.0.0.1/unknown").body(()).expect("a request");
+        let (response, _) = good.send_request(request, true).expect("the other connection is open");
+        response.await.expect("it is served");
+    });
+}
+
+#[test]
+fn a_revocation_cuts_the_links_of_a_running_member() {
+    let mut cluster = Cluster::stopped(3);
+    let folder = cluster.directory.path().to_owned();
+    let authority = Authority::new(&folder, "authority");
+    let lists = ["n1", "n2", "n3"].map(|name| folder.join(name).with_extension("crl"));
+    for ((config, list), serial) in cluster.configs.iter_mut().zip(&lists).zip(11_u64..) {
+        authority.revoke(list, &[]);
+        let (cert_file, key_file) =
+            authority.issue(&config.name, |params| params.serial_number = Some(serial.into()));
+        config.peer_transport_security = Security {
+            cert_file: Some(cert_file),
+            key_file: Some(key_file),
+            trusted_ca_file: Some(authority.file.clone()),
+            crl_file: Some(list.clone()),
+            ..Security::default()
+        };
+    }
+    (0..3).for_each(|i| cluster.up(i));
+    (0..3).for_each(|i| put_surely(&cluster.endpoint(i), "k", "v"));
+
+    // One of the others has dialled n2, and n2 has dialled the other one.
+    [&lists[0], &lists[2]].into_iter().for_each(|list| authority.revoke(list, &[12]));
+    until("n2 is cut off", || {
+        page(&cluster.endpoint(1), "/diagnosis")?.1.contains("no-quorum").then_some(())
+    });
+    put_surely(&cluster.endpoint(0), "k", "later");
+}
+
+#[test]
 fn members_with_a_shared_secret_replicate() {
     let mut cluster = Cluster::stopped(3);
     let secret = cluster.directory.path().join("secret");
@@ -387,8 +438,98 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     config.peer_secret_file = Some(secret);
     config.listen_clients = Some("0.0.0.0:0".to_owned());
     let server = crate::common::log::logging_to(&cluster.lines, "n1", || Server::start(config));
-    server.expect("peers authenticate").stop().expect("it stops");
-    assert!(cluster.has_logged("every client can read and change everything"));
+    let server = server.expect("peers authenticate");
+    until("the closed port is reported", || cluster.has_logged("loopback-only").then_some(()));
+    server.stop().expect("it stops");
+}
+
+/// Returns the given options without each of their protections, and the flag of the missing one.
+fn weakened(full: &Security) -> [(Security, &'static str); 3] {
+    [
+        (Security::default(), "--cert-file"),
+        (Security { trusted_ca_file: None, crl_file: None, ..full.clone() }, "--trusted-ca-file"),
+        (Security { crl_file: None, ..full.clone() }, "--client-crl-file"),
+    ]
+}
+
+#[test]
+fn a_new_member_needs_the_protections_of_its_cluster() {
+    let secured = Secured::start();
+    let admin = secured.good_client("admin", 12);
+    let old = &secured.cluster.configs[0];
+    let mut new = configs(secured.cluster.directory.path(), 2).remove(1);
+    let (token, digest) = synod_server::new_token().expect("random numbers");
+    new.join = vec![new.members[1].clone()];
+    new.members = old.members.clone();
+    new.token = Some(token);
+    let request = pb::MemberAddRequest {
+        peer_urls: vec![format!("http://{}", new.peer_address())],
+        is_learner: true,
+        name: new.name.clone(),
+        token_digest: digest.to_vec().into(),
+        ..Default::default()
+    };
+    let method = "/etcdserverpb.Cluster/MemberAdd";
+    until("it is added", || call_with::<()>(&secured.endpoint(), &admin, method, &request).ok());
+    let start = |client_transport_security: &Security| {
+        let config = Config { client_transport_security: client_transport_security.clone(), ..new.clone() };
+        once_ports_are_free(|| Server::start(config.clone())).expect("it applies")
+    };
+
+    for (weaker, missing) in weakened(&old.client_transport_security) {
+        let server = start(&weaker);
+        until("it stops", || (!server.is_running()).then_some(()));
+        let refused = server.wait().expect_err("it is refused");
+        assert!(matches!(refused, Error::Config(_)) && refused.to_string().contains(missing), "{refused}");
+    }
+    let server = start(&old.client_transport_security);
+    until("the same token admits it", || server.has_been_ready().then_some(()));
+}
+
+#[test]
+fn a_restored_member_needs_the_protections_of_its_backup() {
+    let backups = tempfile::tempdir().expect("a directory");
+    let mut secured = Secured::with(|config| config.backup_dir = Some(backups.path().to_owned()));
+    let file = until("a backup is saved", || {
+        let mut files = std::fs::read_dir(backups.path()).ok()?.flatten().map(|entry| entry.path());
+        files.find(|file| {
+            file.extension().is_some_and(|it| it == "snapshot") && secured.cluster.has_logged("saved and")
+        })
+    });
+    let cluster = &mut secured.cluster;
+    cluster.down(0);
+    let config = &mut cluster.configs[0];
+    config.data_dir.set_extension("restored");
+    let founders = synod_server::Founders::One(&config.members[0]);
+    synod_server::restore_snapshot(&file, &config.data_dir, founders, None, Default::default())
+        .expect("restored");
+
+    let full = std::mem::take(&mut config.client_transport_security);
+    assert!(cluster.try_up(0).is_err_and(|refused| refused.to_string().contains("--trusted-ca-file")));
+    cluster.configs[0].client_transport_security = full;
+    cluster.up(0);
+    secured.good_client("good", 12);
+}
+
+#[test]
+fn a_restart_gives_up_a_protection_only_when_it_is_told_to() {
+    let mut secured = Secured::start();
+    secured.good_client("good", 12);
+    let cluster = &mut secured.cluster;
+    cluster.down(0);
+    for (weaker, missing) in weakened(&cluster.configs[0].client_transport_security) {
+        cluster.configs[0].client_transport_security = weaker;
+        let refused = cluster.try_up(0).expect_err("it is refused");
+        assert!(matches!(refused, Error::Config(_)) && refused.to_string().contains(missing), "{refused}");
+    }
+
+    cluster.configs[0].client_transport_security = Security::default();
+    for is_told in [true, false] {
+        cluster.configs[0].allow_weaker_tls = is_told;
+        cluster.up(0);
+        put_surely(&cluster.endpoint(0), "k", "v");
+        cluster.down(0);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::heartbeat::{Acknowledgement, Directory, Heartbeat, Inventory, Standin
 use super::members::{Attempt, Contact, Search, Timing, with_scheme_of};
 use super::reconciliation::Differences;
 use super::registry::{Caller, Registration, Subject, Token};
+use super::tickets::Tickets;
 use crate::author::Permissions;
 use crate::catalog::{require_ttl, unknown};
 use crate::command::{Command, Item, Op, Publication, Query, Refusal};
@@ -91,6 +92,7 @@ pub struct Runner {
     timing: Timing,
     /// A member's agent has an empty one, and never saves it.
     file: AgentFile,
+    tickets: Tickets,
     is_unsaved: bool,
     checks: Checks,
     /// `None` while the agent does not know the catalog's records.
@@ -133,6 +135,7 @@ impl Runner {
             agent,
             timing,
             members: file.members(None),
+            tickets: Tickets::new(&file.registry),
             file,
             is_unsaved: true,
             checks: Checks::default(),
@@ -283,8 +286,22 @@ impl Runner {
     pub fn take_unsaved(&mut self) -> Option<Bytes> {
         mem::take(&mut self.is_unsaved).then(|| {
             self.file.critical = self.checks.critical_ttl_checks();
-            self.file.content()
+            let stored = self.tickets.replace_tokens(&self.file.registry, self.needs_tokens());
+            let registry = mem::replace(&mut self.file.registry, stored);
+            let content = self.file.content();
+            self.file.registry = registry;
+            content
         })
+    }
+
+    /// Returns the token of a registration for which the host should ask a member, to get its ticket.
+    pub fn token_without_ticket(&self) -> Option<Token> {
+        self.tickets.missing(&self.file.registry).filter(|_| self.needs_tokens()).cloned()
+    }
+
+    /// Takes the ticket for the token of a registration. It is empty if the member has issued none.
+    pub fn on_ticket(&mut self, token: &Token, ticket: Token) {
+        self.is_unsaved |= self.tickets.insert(&self.file.registry, token, ticket);
     }
 
     /// Returns the state as of the last poll.
@@ -300,6 +317,11 @@ impl Runner {
     /// Returns the name of the datacenter, once a member has told it.
     pub fn datacenter(&self) -> Option<&str> {
         self.file.directory.as_ref().map(|directory| directory.datacenter.as_str())
+    }
+
+    /// True if the cluster's authentication was enabled at the last heartbeat.
+    pub fn needs_tokens(&self) -> bool {
+        self.file.directory.as_ref().is_some_and(|directory| directory.needs_tokens)
     }
 
     /// Returns the number of runs of checks.

@@ -145,12 +145,15 @@ impl DataModel for Tree {
     }
 
     fn required_version(command: &Bytes) -> Option<u8> {
-        if let Command::Write { frames, .. } = Command::from_log(command)?.ok()? {
+        if let Command::Write { frames, caller, .. } = Command::from_log(command)?.ok()? {
             for frame in frames {
                 let (_, request) = Request::decode(frame).ok()?;
                 if matches!(request, Request::Unsupported(_)) {
                     return None;
                 }
+            }
+            if caller.withholds_digests() {
+                return Some(Versions::SECOND);
             }
         }
         Some(Versions::FIRST)
@@ -304,11 +307,18 @@ impl Tree {
                     result
                 }
                 Ok((_, request)) => {
-                    all.push(self.write(context, writer, request)?);
+                    let written = self.write(context, writer, request)?;
+                    // Its connection may propose it again with a digest, and must keep the order.
+                    let may_repeat =
+                        !written.permitted_digests.is_empty() && writer.caller.withholds_digests();
+                    all.push(written);
+                    if may_repeat {
+                        break;
+                    }
                     continue;
                 }
             };
-            all.push(Written { zxid: self.zxid(), result, limit: None });
+            all.push(self.written(result));
         }
         Ok(all)
     }
@@ -324,7 +334,7 @@ impl Tree {
         let result = match request {
             Request::Close => {
                 self.end_session(context, writer.session)?;
-                return Ok(Written { zxid: self.zxid(), result: Ok(Response::Empty), limit: None });
+                return Ok(self.written(Ok(Response::Empty)));
             }
             Request::Multi(operations) => {
                 let count = operations.len();
@@ -338,6 +348,7 @@ impl Tree {
                                 zxid,
                                 result: Ok(results.unwrap_or(Response::Empty)),
                                 limit,
+                                permitted_digests: draft.permitted_digests,
                             });
                         }
                         (_, result) => results.extend(context.is_answered.then_some(result)),
@@ -347,10 +358,20 @@ impl Tree {
             }
             request => draft.execute(writer, request),
         };
+        let permitted_digests = std::mem::take(&mut draft.permitted_digests);
         if result.is_ok() {
             self.store(draft.finish());
         }
-        Ok(Written { zxid: self.zxid(), limit: limit_of(&result), result: separate(result)? })
+        Ok(Written {
+            zxid: self.zxid(),
+            limit: limit_of(&result),
+            result: separate(result)?,
+            permitted_digests,
+        })
+    }
+
+    fn written(&self, result: Result<Response, ErrorCode>) -> Written {
+        Written { zxid: self.zxid(), result, limit: None, permitted_digests: Vec::new() }
     }
 }
 

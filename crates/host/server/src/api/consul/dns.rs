@@ -83,6 +83,7 @@ pub(crate) async fn serve_udp(handle: Handle, socket: UdpSocket) {
             // Each address takes turns like a connection. The ids of real ones are small.
             connection: ConnectionId(hasher.hash_one(client.ip()) | (1 << 63)),
             address: Some(client),
+            needs_authentication: handle.config().needs_authentication(Some(client)),
             deadline: Some(clock::now() + UDP_TIMEOUT),
             ..Caller::default()
         };
