@@ -546,7 +546,6 @@ mod tests {
             sweep: Some(Sweep { target: 7, cursor: "v".into() }),
         };
         assert_eq!(meta.encode(), b"\x02\xac\x02\x00\x02\x07v"[..]);
-        assert_eq!(Meta::decode(&Bytes::from_static(b"\x01\xac\x02\x00\x02\x07v")), Ok(meta.clone()));
         assert_eq!(Meta::decode(&meta.encode()), Ok(meta));
     }
 

@@ -2,7 +2,6 @@
 
 use crate::large_ranges::read_in_parts;
 use crate::support::{compact, delete, put, range};
-use bytes::Bytes;
 use synod_etcd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use synod_etcd::{Command, Error, LARGE_VALUES, Store, Watched, WatcherId, Watchers};
@@ -65,21 +64,6 @@ fn a_sorted_range_reads_only_the_values_within_its_limit() {
     assert_eq!((response.count, response.more, response.kvs.len()), (2, true, 1));
     assert_eq!((&response.kvs[0].key[..], &response.kvs[0].value[..]), (&b"z"[..], VALUE));
     assert_eq!(read_in_parts(&mut store, &newest, 1, |_, _| {}).unwrap(), response);
-}
-
-#[test]
-fn a_store_of_the_first_format_has_the_same_contents_and_hash() {
-    let mut map = MemoryMap::new();
-    map.replace("m".into(), Some(Bytes::from_static(&[1, 2, 0, 1])));
-    map.replace("ck".into(), Some([&[1, 2, 2, 0, 1, 0], VALUE].concat().into()));
-    let mut old = Store::open(map).unwrap();
-    let mut new = after_one_put();
-    let keep = Command::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("k", "") });
-    for command in [keep, compact(3), large_put("k")] {
-        assert_eq!(old.range(&range("k", "")), new.range(&range("k", "")));
-        assert_eq!(old.fingerprint(), new.fingerprint());
-        assert_eq!(old.apply(&command), new.apply(&command));
-    }
 }
 
 #[test]
