@@ -22,7 +22,9 @@ fn an_operator_moves_the_leader_and_replaces_a_member_with_the_shown_command() {
     press(&mut page, "[data-row=n3]", "Replace");
     shows(&mut page, "dialog", "That leaves 2 voters");
     assert_eq!(submit(&mut page, &[("confirmation", "n3")]), "");
-    let start = page.text("#start-command .command code") + " --until-stdin-closes --election-timeout 3s";
+    let start = page.text("#start-command .command code")
+        + " --cert-file certs/member.pem --key-file certs/member.key"
+        + " --until-stdin-closes --election-timeout 3s";
     let mut successor = cluster
         .shell(&start)
         .stdin(Stdio::piped())

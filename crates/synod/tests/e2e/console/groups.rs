@@ -13,7 +13,7 @@ fn another_group_opens_the_data_at_the_first_group_without_passing_on_the_login(
     demo.surely(&["put", "--etcd", "greeting", "hello"]);
     demo.surely(&[
         "user",
-        "add",
+        "create",
         "root",
         "--role",
         "root",
