@@ -359,7 +359,7 @@ fn shortened(command: &str, beginning: &str, options: &str) -> String {
         SHORT.iter().fold(command.to_owned(), |command, (option, value)| with_value(&command, option, value));
     let options: Vec<&str> = options.split(' ').collect();
     let name = beginning.split(" --").next().unwrap_or_default();
-    for pair in options.chunks_exact(2) {
+    for pair in options.as_chunks::<2>().0 {
         let replaced = with_value(&command, pair[0], pair[1]);
         command = match command.contains(pair[0]) {
             true => replaced,

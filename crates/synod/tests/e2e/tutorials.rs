@@ -80,7 +80,7 @@ fn parse(tutorial: &str) -> (String, Vec<String>) {
     let mut script = "exec 2>&1\nset -e\ntrap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT\n".to_owned();
     let mut expectations: Vec<String> = Vec::new();
 
-    for pair in tutorial.split("```").collect::<Vec<_>>().chunks_exact(2) {
+    for pair in tutorial.split("```").collect::<Vec<_>>().as_chunks::<2>().0 {
         let last_line = pair[0].lines().next_back().unwrap_or_default();
         let note = last_line.trim_start_matches("<!-- ").trim_end_matches(" -->");
         let (language, body) = pair[1].split_once('\n').expect("a block");

@@ -180,7 +180,7 @@ fn a_group_that_cannot_copy_the_users_permits_nothing_and_refers_logins_to_the_f
     let (_first, root) = single();
     let (_second, second) = new_group(&root);
     // Together, they exceed `request-size-max`.
-    let large = [b'a', b'b'].map(|byte| Permission { key: vec![byte; 1 << 20].into(), ..Default::default() });
+    let large = (*b"ab").map(|byte| Permission { key: vec![byte; 1 << 20].into(), ..Default::default() });
     root.add_user("ann");
     root.set("ann", &large);
     root.add_user("bob");
