@@ -82,7 +82,7 @@ impl PeerTls {
         self.0.as_ref().map(|both| Arc::clone(&both.accepting.current().config))
     }
 
-    /// See [`PortTls::revoked`]. Another task must call [`PeerTls::accepting`] regularly.
+    /// Waits until the certificate is revoked. Another task must call [`PeerTls::accepting`] regularly.
     pub async fn revoked(&self, presented: &Presented) -> Error {
         match &self.0 {
             Some(both) => both.accepting.revoked(presented).await,

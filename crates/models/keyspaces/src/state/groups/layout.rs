@@ -46,7 +46,7 @@ impl GroupId {
         NodeId(REMOTE | self.0 << KEYSPACE_BITS | space.0)
     }
 
-    /// Reverses [`GroupId::participant`]. Returns `None` for all other ids.
+    /// Returns the group and the keyspace that a participant stands for, or `None` for all other ids.
     pub fn of_participant(id: NodeId) -> Option<(GroupId, KeyspaceId)> {
         let rest = id.0.checked_sub(REMOTE)?;
         Some((GroupId(rest >> KEYSPACE_BITS), KeyspaceId(rest % (1 << KEYSPACE_BITS))))
