@@ -14,6 +14,8 @@ pub(crate) const TAG: u8 = 0x70;
 
 /// Room for each record that [`Limits::count_max`] permits, in bytes.
 const AVERAGE_RECORD_BYTES: u64 = 1 << 10;
+/// Lowest [`Limits::count_max`] from which the total size follows. It is part of the replicated semantics.
+const SIZED_COUNT_MIN: u64 = 65_536;
 
 /// A command with the inputs of the member that proposes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +48,7 @@ impl Proposal {
 }
 
 synod_replica::limits! {
+    DeleteBuffer = "delete-buffer",
     Fixed = "fixed",
     KeySize = "consul-key-size-max",
     Keys = "txn-keys-max",
@@ -81,7 +84,7 @@ impl Default for Limits {
 impl Limits {
     /// Returns the maximum footprint of each kind of counted record. A low count leaves room for large ones.
     pub(crate) fn footprint_max(self) -> u64 {
-        self.count_max.max(Limits::default().count_max).saturating_mul(AVERAGE_RECORD_BYTES)
+        self.count_max.max(SIZED_COUNT_MIN).saturating_mul(AVERAGE_RECORD_BYTES)
     }
 
     /// Returns the part of [`Limits::count_max`] that a record with this footprint uses up.

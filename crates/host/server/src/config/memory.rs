@@ -10,6 +10,8 @@ const MIB: u64 = 1 << 20;
 const MEMORY_MIN: u64 = 256 * MIB;
 /// Largest budget that a member chooses itself, in bytes. The defaults of the other options are made for it.
 const DEFAULT_MAX: u64 = 2_048 * MIB;
+/// Budget for each record of Consul's catalog that the default permits, in bytes.
+const CONSUL_RECORD_BYTES: u64 = 5 << 10;
 
 impl Config {
     /// Returns the memory budget in bytes: `memory`, or the default for this process.
@@ -24,6 +26,11 @@ impl Config {
         let default = Config::default();
         self.delete_buffer = fit(memory, self.delete_buffer, default.delete_buffer);
         self.result_size_max = fit(memory, self.result_size_max, default.result_size_max);
+        if self.consul_records_max == default.consul_records_max {
+            let count_min = synod_consul::Limits::default().count_max;
+            self.consul_records_max =
+                (memory / CONSUL_RECORD_BYTES).clamp(count_min, self.consul_records_max);
+        }
         for (count, default) in [
             (&mut self.client_connections_max, default.client_connections_max),
             (&mut self.watchers_max, default.watchers_max),
@@ -46,6 +53,18 @@ impl Config {
     /// A larger buffer would only make a start replay more of the log.
     pub(super) fn state_buffer_bytes(&self) -> u64 {
         (self.memory_bytes() / 4).clamp(128 * MIB, 256 * MIB)
+    }
+
+    /// Returns the memory for the objects of all causal and eventual keyspaces. Checkpoints and repairs copy
+    /// them. It suffices for one keyspace with a quota that the operator has set.
+    pub(crate) fn weak_room_bytes(&self) -> u64 {
+        let is_set = self.weak_keyspace_quota != Config::default().weak_keyspace_quota;
+        (self.memory_bytes() / 5).max(if is_set { self.weak_keyspace_quota } else { 0 })
+    }
+
+    /// Returns the maximum size of the records in a list of Consul. Its JSON takes about twice as much again.
+    pub(crate) fn consul_list_bytes(&self) -> u64 {
+        (self.memory_bytes() / 8).max(self.result_size_max)
     }
 
     /// Returns the replica's limit on waiting requests. It is above what clients have memory for.
@@ -113,5 +132,6 @@ mod tests {
         let mut config = Config { memory: 512 * MIB, leases_max: 900_000, ..Config::default() };
         config.fit_to_memory();
         assert_eq!([config.watchers_max, config.leases_max], [250_000, 900_000]);
+        assert!(config.consul_records_max > 5_000 * (2 + 2 * 7), "nodes with seven checked services fit");
     }
 }

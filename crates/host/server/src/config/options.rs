@@ -262,7 +262,7 @@ options! {
             consul_record_size_max: u64 = synod_consul::api::RequestLimits::default().record_bytes_max as u64,
                 size, range(KIB, 512 * KIB);
             /// Maximum number of sessions, of held locks, and of records in the catalog.
-            consul_records_max: u64 = synod_consul::Limits::default().count_max, range(1, 1 << 18);
+            consul_records_max: u64 = 1 << 18, range(1, 1 << 20);
         }
     }
     with {

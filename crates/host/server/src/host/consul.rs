@@ -37,6 +37,8 @@ pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
             count_max: config.consul_records_max,
             ..Limits::default()
         },
+        list_bytes_max: config.consul_list_bytes(),
+        deletion_bytes_max: config.delete_buffer,
         blocking_max: crate::net::Clients::connections_max(config),
         ..consul::Config::default()
     }

@@ -19,6 +19,7 @@ fn start() -> Cluster {
             (config.consul_record_size_max, config.consul_records_max) = (1 << 10, 1);
             (config.request_size_max, config.result_size_max) = (4 << 10, 32 << 20);
             (config.txn_ops_max, config.txn_keys_max) = (3, 1_000);
+            config.delete_buffer = 1 << 20;
         } else {
             config.consul_value_size_max = 16 << 20;
             (config.consul_record_size_max, config.request_size_max) = (512 << 10, 16 << 20);
@@ -56,7 +57,7 @@ fn each_limit_follows_its_option_and_is_counted() {
     surely(high, "PUT", &format!("kv/{key}"), &json!(1));
     surely(low, "PUT", "kv/k", &text(1_024));
     surely(high, "PUT", "session/create", &json!({"Checks": []}));
-    surely(high, "PUT", "txn", &(0..1_001).map(|number| op("set", &format!("a/{number}"))).collect());
+    surely(high, "PUT", "txn", &(0..1_025).map(|number| op("set", &format!("a/{number}"))).collect());
     let checks = vec![json!({"TTL": "1h"}); 4];
     for (refusal, line, body) in [
         (("consul-key-size-max", 413), &*format!("PUT kv/{key}k"), json!(1)),
@@ -73,7 +74,8 @@ fn each_limit_follows_its_option_and_is_counted() {
         (("txn-ops-max", 413), "PUT txn", vec![op("set", "k"); 4].into()),
         (("txn-ops-max", 413), "PUT agent/service/register", json!({"Name": "s", "Checks": checks})),
         (("txn-ops-max", 413), "PUT session/create", json!({"Checks": ["a", "b", "c", "d"]})),
-        (("txn-keys-max", 413), "DELETE kv/a?recurse", Value::Null),
+        (("txn-keys-max", 413), "PUT txn", vec![op("get-tree", "a")].into()),
+        (("delete-buffer", 413), "DELETE kv/a?recurse", Value::Null),
     ] {
         assert_refused(low, refusal, line, &body);
     }

@@ -81,6 +81,8 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
         // As in a server with this budget.
         config.etcd.command_limits.result_bytes_max = MEMORY_BYTES / 32;
         config.consul.limits.bytes_max = MEMORY_BYTES / 32;
+        config.consul.list_bytes_max = MEMORY_BYTES / 8;
+        config.consul.deletion_bytes_max = MEMORY_BYTES / 4;
     }
     config
 }

@@ -183,7 +183,7 @@ impl List {
         let consul = cx.state().consul();
         let version =
             Version { index: consul.index(), index_floor: consul.index_floor(), changes: self.changes };
-        let limits = cx.config.consul.limits;
+        let limits = cx.config.consul.list_limits();
         let records = cx.config.consul.part_records / FIRST_PART_DIVISOR;
         let mut reader = ListReader::default();
         let first =
@@ -224,7 +224,7 @@ impl List {
         let ((), (parts, progress)) = ready!(reader.read(cx, |cx| {
             let parts = Arc::clone(&reading.parts);
             let listing = listing.clone();
-            let limits = cx.config.consul.limits;
+            let limits = cx.config.consul.list_limits();
             let records = cx.config.consul.part_records;
             move |(): &mut ()| {
                 let mut locked = parts.lock().unwrap_or_else(PoisonError::into_inner);

@@ -28,6 +28,9 @@ use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Permissions, Que
 use synod_protocols::Time;
 use synod_replica::model::ModelError;
 
+/// Estimated memory for the deletion of a small key, in bytes.
+const DELETED_KEY_BYTES: u64 = 1 << 10;
+
 /// Settings of Consul's service.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -43,6 +46,12 @@ pub struct Config {
     pub dns_user: Option<String>,
     /// Limits of commands and queries.
     pub limits: Limits,
+    /// Maximum size of the records in a list, in bytes. It replaces the limits above, because a list is read
+    /// in parts.
+    pub list_bytes_max: u64,
+    /// Maximum memory for the deletion of trees, in bytes. It applies where it permits more than the limits
+    /// above.
+    pub deletion_bytes_max: u64,
     /// Number of records that a long list reads in one step.
     pub part_records: u64,
     /// Maximum number of blocking queries that wait. Additional ones get [`Response::TooManyQueries`],
@@ -61,9 +70,25 @@ impl Default for Config {
             datacenter: "dc1".to_owned(),
             dns_user: None,
             limits: Limits::default(),
+            list_bytes_max: 256 << 20,
+            deletion_bytes_max: 512 << 20,
             part_records: 512,
             blocking_max: 10_000,
             election_wait: Duration::from_secs(7),
+        }
+    }
+}
+
+impl Config {
+    fn list_limits(&self) -> Limits {
+        Limits { records_max: u64::MAX, bytes_max: self.list_bytes_max, ..self.limits }
+    }
+
+    fn deletion_limits(&self) -> Limits {
+        Limits {
+            records_max: self.limits.records_max.max(self.deletion_bytes_max / DELETED_KEY_BYTES),
+            bytes_max: self.limits.bytes_max.max(self.deletion_bytes_max / 2),
+            ..self.limits
         }
     }
 }

@@ -56,7 +56,8 @@ impl Retry {
         author: &Author,
         users_revision: Option<u64>,
     ) -> Poll<Result<synod_consul::Response, Rejection>> {
-        let limits = cx.config.consul.limits;
+        let is_deletion = deletes_trees(command);
+        let limits = if is_deletion { cx.config.consul.deletion_limits() } else { cx.config.consul.limits };
         let work = match self.work {
             Some(work) => work,
             None => match ready!(cx.measure(|cx| cx.state().consul().trial(command, author, limits))) {
@@ -75,7 +76,7 @@ impl Retry {
             _ => (full, work),
         };
         let is_txn = matches!(command, Command::Txn { ops } if ops.len() > 1);
-        ready!(cx.hold(if is_txn { full.result_bytes(work) } else { 0 }));
+        ready!(cx.hold(if is_txn && !is_deletion { full.result_bytes(work) } else { 0 }));
         let limits = Limits { records_max: bound.keys, bytes_max: bound.bytes, ..limits };
         let submit = |cx: &mut Context<'_>| {
             let proposal =
@@ -96,7 +97,10 @@ impl Retry {
             cx.release();
         }
         self.work = None;
-        Poll::Ready(result.map_err(Rejection::Replica))
+        Poll::Ready(match result {
+            Ok(Err(Refusal::TooMuch(_))) if is_deletion => Ok(Err(Refusal::TooMuch(Limit::DeleteBuffer))),
+            result => result.map_err(Rejection::Replica),
+        })
     }
 
     /// Discards the reply to the request in progress.
@@ -140,6 +144,14 @@ impl Attempts {
         *self = Attempts::default();
         Poll::Ready(result)
     }
+}
+
+/// True if a command deletes a tree, and returns no values.
+fn deletes_trees(command: &Command) -> bool {
+    let Command::Txn { ops } = command else { return false };
+    let reads = |verb: &Verb| matches!(verb, Verb::Get | Verb::GetOrEmpty | Verb::GetTree);
+    ops.iter().any(|op| matches!(op, Op::Key { verb: Verb::DeleteTree, .. }))
+        && ops.iter().all(|op| matches!(op, Op::Key { verb, .. } if !reads(verb)))
 }
 
 /// Returns the quota whose records a command may create.
