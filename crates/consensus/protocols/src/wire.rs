@@ -200,8 +200,10 @@ impl Reader {
         what: &'static str,
         mut item: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        let mut items = Vec::new();
-        for _ in 0..self.count(what)? {
+        let count = self.count(what)?;
+        // The count is not trusted. But a vector that grows has room for four items, and most lists have one.
+        let mut items = Vec::with_capacity(count.min(4));
+        for _ in 0..count {
             items.push(item(self)?);
         }
         Ok(items)

@@ -281,10 +281,14 @@ impl Writer {
     }
 
     /// Appends a checkpoint: a record that replaces all earlier ones. It begins a new segment, so that the
-    /// older segments can be removed once it is durable.
-    pub fn push_everything(&mut self, starts: &Incarnations, record: &impl Wire) {
+    /// older segments can be removed once it is durable. `capacity_bytes` are reserved for it, because a
+    /// buffer that grows is in memory twice.
+    pub fn push_everything(&mut self, starts: &Incarnations, record: &impl Wire, capacity_bytes: usize) {
         self.begin_segment();
-        self.push_restated(starts, |body| record.encode(body));
+        self.push_restated(starts, |body| {
+            body.reserve(capacity_bytes);
+            record.encode(body);
+        });
     }
 
     /// Size of the frames whose write has not begun, in bytes. A checkpoint does not count.

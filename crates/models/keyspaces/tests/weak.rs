@@ -604,3 +604,46 @@ fn a_replica_that_joins_again_keeps_the_records_before_the_damage_and_fetches_th
         rejoins::<Eventual>(damaged_value, unsent);
     }
 }
+
+#[test]
+fn a_start_needs_less_memory_than_its_log() {
+    let settings = || WeakNodeConfig { compact_bytes: u64::MAX, ..config(1) };
+    let mut host = Host::<Causal>::running(MemoryDisk::default(), settings());
+    for number in 0..1_000 {
+        host.put("k", &format!("{number:1000}"));
+        host.settle();
+    }
+    let log_bytes = host.node.stats().log_bytes;
+    let disk = host.disk;
+    let used = allocation_counter::measure(|| {
+        assert_eq!(Host::<Causal>::start(disk, settings()).expect("it starts").seen(), 1_000);
+    });
+    assert!(used.bytes_max < log_bytes / 10, "{used:?} for {log_bytes} bytes");
+}
+
+fn writes_a_large_merge_once<P: WeakReplica>() {
+    let config_of =
+        |id| WeakNodeConfig { replica: Config { id: NodeId(id), ..config(2).replica }, ..config(2) };
+    let mut hosts = [1, 2].map(|id| Host::<P>::running(MemoryDisk::default(), config_of(id)));
+    for key in 0..100 {
+        hosts[0].put(&key.to_string(), &"v".repeat(1_000));
+    }
+    hosts[0].settle();
+    hosts[0].messages.clear();
+    exchange(&mut hosts);
+
+    let [_, caught_up] = hosts;
+    assert!(
+        (100_000..120_000).contains(&caught_up.node.stats().bytes_written),
+        "{:?}",
+        caught_up.node.stats()
+    );
+    let mut restarted = Host::<P>::running(caught_up.disk, config_of(2));
+    assert_eq!((restarted.seen(), restarted.get("0")), (100, Ok(Some("v".repeat(1_000).into()))));
+}
+
+#[test]
+fn a_large_merge_is_written_only_as_a_checkpoint() {
+    writes_a_large_merge_once::<Causal>();
+    writes_a_large_merge_once::<Eventual>();
+}

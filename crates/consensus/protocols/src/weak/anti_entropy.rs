@@ -82,8 +82,8 @@ impl Replica {
 
     /// Requests all differences from a peer, unless a pull is in progress.
     pub(super) fn pull<P: WeakReplica>(&mut self, now: Time, from: NodeId, out: &mut Effects<P>) {
-        let is_waiting = |pull: &Pull| now.since(pull.heard) < self.config.timing.pull_max;
-        if self.pull.as_ref().is_some_and(is_waiting) {
+        self.maybe_abandon_pull(now);
+        if self.pull.is_some() {
             return;
         }
         self.rounds += 1;
@@ -97,6 +97,11 @@ impl Replica {
             covered: Vec::new(),
         });
         out.send(from, Message::Pull { round: self.rounds, leaves: self.store.leaves().to_vec() });
+    }
+
+    /// Frees the parts of an answer that has stopped arriving.
+    pub(super) fn maybe_abandon_pull(&mut self, now: Time) {
+        self.pull.take_if(|pull| now.since(pull.heard) >= self.config.timing.pull_max);
     }
 
     /// Sends all leaves whose digests differ from `theirs`.
@@ -141,7 +146,7 @@ impl Replica {
         let mut bytes = 0;
         let mut encoded = Vec::new();
         for (name, object) in self.store.of_leaves(leaves) {
-            for (dot, cell) in object {
+            for (dot, cell) in object.iter() {
                 let single = (name.clone(), vec![(*dot, cell.clone())]);
                 encoded.clear();
                 single.encode(&mut encoded);
@@ -211,7 +216,7 @@ impl Replica {
 
 /// Returns the objects of all parts.
 fn joined(parts: LiteMap<u64, Objects>) -> LiteMap<Name, Object> {
-    let mut objects = Objects::new();
+    let mut objects = Objects::with_capacity(parts.values().map(Vec::len).sum());
     parts.into_iter().flat_map(|(_, objects)| objects).for_each(|object| append(&mut objects, object));
     objects.into_iter().map(|(name, cells)| (name, cells.into_iter().collect())).collect()
 }

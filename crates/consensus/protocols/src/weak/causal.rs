@@ -142,7 +142,7 @@ impl Process for Causal {
         now: Time,
         out: &mut Effects<Causal>,
     ) -> Causal {
-        let (replica, log, floor) = Replica::recover(config, from, now, out);
+        let (replica, mut log, floor) = Replica::recover(config, from, now, out);
         let mut causal = Causal {
             frontier: Frontier::whole(&replica.seen),
             replica,
@@ -153,7 +153,9 @@ impl Process for Causal {
             waiting: Vec::new(),
             under_way: LiteMap::new(),
         };
-        log.into_iter().for_each(|update| causal.remember(update));
+        while let Some(update) = log.pop() {
+            causal.remember(update);
+        }
         causal
     }
 
@@ -287,10 +289,7 @@ impl Causal {
 
     fn remember(&mut self, update: Update) {
         self.frontier.advance(update.dot, &update.after);
-        while !self.log.has_room(&update, &self.replica.config.limits) {
-            self.floor.insert(self.log.pop().expect("an empty log has room").dot);
-        }
-        self.log.push(update);
+        self.log.keep(update, &self.replica.config.limits, &mut self.floor);
     }
 
     /// Removes updates from the log that all members have seen.
@@ -312,7 +311,10 @@ impl Causal {
         let mut under_way = self.under_way.remove(&to).filter(|under_way| !is_lost(under_way));
         let mut known = seen.clone();
         under_way.iter().for_each(|under_way| known.join(&under_way.updates));
-        let mut missing = self.log.iter().filter(|update| !known.contains(update.dot)).peekable();
+        // The log is long while another member is absent, so the search ends with the oldest missing update.
+        let count = self.replica.seen.count_missing_in(&known) as usize;
+        let newest_first = self.log.iter().rev().filter(|update| !known.contains(update.dot));
+        let mut missing = Vec::from_iter(newest_first.take(count)).into_iter().rev().peekable();
         for _ in 0..BATCHES_MAX {
             let mut updates = Vec::new();
             let mut bytes = 0;
@@ -358,6 +360,10 @@ impl Causal {
                 out.event(Event::Compacted);
             }
             Request::SetClock { wall_at_zero } => self.replica.config.wall_at_zero = wall_at_zero,
+            Request::SetMemory { room_bytes, buffer_bytes_max } => {
+                let limits = self.replica.set_memory(room_bytes, buffer_bytes_max);
+                self.log.trim(limits, |dot| self.floor.insert(dot));
+            }
         }
     }
 

@@ -120,6 +120,14 @@ impl CausalContext {
         self.runs.keys().copied()
     }
 
+    /// First and last dot of each run.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (Dot, Dot)> {
+        self.runs.iter().flat_map(|(origin, runs)| {
+            let dot = |count| Dot { origin: *origin, count };
+            runs.iter().map(move |(from, to)| (dot(*from), dot(*to)))
+        })
+    }
+
     /// Number of runs of consecutive counts of this origin.
     pub(super) fn run_count(&self, origin: Origin) -> usize {
         self.of(origin).len()

@@ -252,6 +252,10 @@ impl Eventual {
                 out.event(Event::Compacted);
             }
             Request::SetClock { wall_at_zero } => self.replica.config.wall_at_zero = wall_at_zero,
+            Request::SetMemory { room_bytes, buffer_bytes_max } => {
+                let limits = self.replica.set_memory(room_bytes, buffer_bytes_max);
+                self.hints.iter_mut().for_each(|(_, hints)| hints.trim(limits, drop));
+            }
         }
     }
 }

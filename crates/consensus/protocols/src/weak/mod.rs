@@ -35,10 +35,10 @@
 //! - There are no isolated transactions. An update is atomic, and a read of several keys sees one state.
 //! - A replica with lost records abstains. Its host may let it join again, with the records before the loss.
 //! - Counters cannot be deleted.
-//! - The elements of a set are searched linearly.
 
 pub mod anti_entropy;
 pub mod causal;
+mod cells;
 pub mod clock;
 pub mod dots;
 pub mod eventual;
@@ -172,6 +172,9 @@ pub struct Limits {
     /// Quota: estimated memory of all objects, in bytes. A write that adds memory beyond it is refused.
     /// Updates of other members are always applied, so concurrent writes can exceed it. Default 128 MiB.
     pub store_bytes_max: usize,
+    /// Memory that the host has for the objects, in bytes. It has the same effect as the quota. By default
+    /// there is no such limit.
+    pub room_bytes: usize,
     /// Requests that wait for their sessions' contexts; further ones are refused. Default 4,096.
     pub waiting_max: usize,
     /// Updates that are kept for members that lack them. At the limit the oldest is dropped, and members
@@ -197,6 +200,7 @@ impl Default for Limits {
         Limits {
             write_bytes_max: 1 << 20,
             store_bytes_max: 128 << 20,
+            room_bytes: usize::MAX,
             waiting_max: 4_096,
             log_max: 65_536,
             early_max: 4_096,
@@ -248,6 +252,13 @@ pub enum Request {
     SetClock {
         /// Wall time at which the host's monotonic clock was zero.
         wall_at_zero: WallTime,
+    },
+    /// Changes the replica's part of the memory that it shares with other keyspaces.
+    SetMemory {
+        /// See [`Limits::room_bytes`].
+        room_bytes: usize,
+        /// See [`Limits::buffer_bytes_max`].
+        buffer_bytes_max: usize,
     },
 }
 
@@ -319,6 +330,8 @@ pub enum Refusal {
         /// The quota.
         bytes_max: usize,
     },
+    /// The write would exceed [`Limits::room_bytes`].
+    NoRoom,
     /// The request names no object.
     Empty,
     /// A write names an object twice.
@@ -371,6 +384,13 @@ impl fmt::Display for Refusal {
                 "the write would exceed the keyspace's quota of {bytes_max} bytes of memory: raise \
                  weak-keyspace-quota (at most 3 GiB for all members together), or delete existing keys \
                  while all members are reachable"
+            ),
+            Refusal::NoRoom => write!(
+                f,
+                "the write would exceed the memory that this member has for all causal and eventual \
+                 keyspaces together, which is less while it catches up or is cut off from the majority: \
+                 raise the option `memory` on all members, or delete existing keys while all members are \
+                 reachable"
             ),
             Refusal::Empty => write!(f, "the request is empty: name at least one key"),
             Refusal::Twice { name } => {

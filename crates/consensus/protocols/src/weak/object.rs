@@ -26,7 +26,6 @@
 use super::clock::Stamp;
 use super::dots::{CausalContext, Dot, Origin};
 use crate::wire::{DecodeError, Output, Reader, Wire};
-use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -231,38 +230,6 @@ pub struct Delta {
     pub covers: Vec<Dot>,
     /// Contents of the new cell, whose dot is that of the update.
     pub value: Option<Value>,
-}
-
-/// Computes the change that `write` makes to `object`, the version on this replica.
-pub(super) fn delta(write: &Write, object: Option<&Object>, own: Origin) -> Delta {
-    let cells = || object.into_iter().flatten();
-    let holding = |element: &Bytes| {
-        let holds = |cell: &Cell| matches!(&cell.value, Value::Bytes { bytes } if bytes == element);
-        cells().filter(|(_, cell)| holds(cell)).map(|(dot, _)| *dot).collect()
-    };
-    let bytes = |bytes: &Bytes| Value::Bytes { bytes: bytes.clone() };
-    let (covers, value) = match write {
-        Write::Put { value, .. } => (cells().map(|(dot, _)| *dot).collect(), Some(bytes(value))),
-        Write::Delete { .. } => (cells().map(|(dot, _)| *dot).collect(), Some(Value::Tombstone)),
-        Write::Replace { siblings, value, .. } => {
-            // Only existing siblings, each once: a client must not declare other updates as seen.
-            let named: BTreeSet<&Dot> = siblings.iter().collect();
-            let existing = cells().map(|(dot, _)| *dot).filter(|dot| named.contains(dot));
-            (existing.collect(), value.as_ref().map(bytes))
-        }
-        Write::Add { units, .. } => {
-            let mine = cells().filter(|(dot, _)| dot.origin == own).last();
-            let sum = match mine {
-                Some((_, Cell { value: Value::Sum { units: sum }, .. })) => *sum,
-                _ => 0,
-            };
-            let units = sum.wrapping_add(*units);
-            (mine.map(|(dot, _)| *dot).into_iter().collect(), Some(Value::Sum { units }))
-        }
-        Write::Insert { element, .. } => (holding(element), Some(bytes(element))),
-        Write::Remove { element, .. } => (holding(element), None),
-    };
-    Delta { object: write.name(), covers, value }
 }
 
 /// Merges two versions of an object, each with its owner's causal context.

@@ -1,14 +1,15 @@
 //! Common part of replicas of both consistency levels: recovery, writes, membership, gossip and repair.
 
 use super::anti_entropy::{Mismatch, Pull};
+use super::cells::delta;
 use super::clock::{HybridClock, Stamp, WallTime};
 use super::dots::{CausalContext, Dot, Origin};
-use super::object::{Delta, Object, Write, delta};
+use super::object::{Delta, Write};
 use super::roster::{ROSTER_MAX, Reports, Roster};
 use super::store::Store;
 use super::token::{open, seal};
-use super::update::{Contents, Message, Objects, Record, Update};
-use super::{Config, Event, Refusal, WeakReplica};
+use super::update::{Contents, Message, Objects, Record, Update, UpdateLog};
+use super::{Config, Event, Limits, Refusal, WeakReplica};
 use crate::contract::{Effects, Recovery};
 use crate::fingerprint::Fingerprint;
 use crate::log::Ticket;
@@ -74,7 +75,7 @@ impl Replica {
         &self.store
     }
 
-    /// Quota in bytes: [`store_bytes_max`](super::Limits::store_bytes_max), but at most 3 GiB divided by the
+    /// Quota in bytes: [`Limits::store_bytes_max`], but at most 3 GiB divided by the
     /// number of members.
     pub fn quota_bytes(&self) -> usize {
         self.config.limits.store_bytes_max.min(self.share_of(QUOTAS_BYTES_MAX))
@@ -96,6 +97,11 @@ impl Replica {
         self.status == ReplicaStatus::Member
     }
 
+    /// True while the replica fetches updates that it has missed.
+    pub fn is_pulling(&self) -> bool {
+        self.pull.is_some()
+    }
+
     /// Returns a copy of the data. It shares keys and values with the replica.
     pub fn contents(&self) -> Contents {
         let named = self.roster.members.iter().chain(&self.roster.removed).copied();
@@ -109,8 +115,9 @@ impl Replica {
     }
 
     fn objects(&self) -> Objects {
-        let cells = |object: &Object| object.iter().map(|(dot, cell)| (*dot, cell.clone())).collect();
-        self.store.objects().map(|(name, object)| (name.clone(), cells(object))).collect()
+        let mut objects = Objects::with_capacity(self.store.object_count());
+        objects.extend(self.store.objects().map(|(name, cells)| (name.clone(), cells.to_vec())));
+        objects
     }
 
     /// Origin of this replica's own updates.
@@ -135,7 +142,7 @@ impl Replica {
         from: Recovery<'_, Record>,
         now: Time,
         out: &mut Effects<P>,
-    ) -> (Replica, Vec<Update>, CausalContext) {
+    ) -> (Replica, UpdateLog, CausalContext) {
         // Never reuse the origin of an earlier incarnation: the disk may have lost updates that others or a
         // session have seen.
         let origin = Origin { node: config.id, since: config.incarnation };
@@ -158,7 +165,7 @@ impl Replica {
             ignored: 0,
             config,
         };
-        let mut log = Vec::new();
+        let mut log = UpdateLog::default();
         let mut floor = CausalContext::new();
         match from {
             Recovery::First => {
@@ -189,7 +196,7 @@ impl Replica {
         (replica, log, floor)
     }
 
-    fn replay(&mut self, record: Record, log: &mut Vec<Update>, floor: &mut CausalContext) {
+    fn replay(&mut self, record: Record, log: &mut UpdateLog, floor: &mut CausalContext) {
         match record {
             Record::Began { is_joining, .. } => {
                 if is_joining {
@@ -207,13 +214,13 @@ impl Replica {
                 self.clock.witness(update.stamp);
                 self.store.apply(&update, &self.seen);
                 self.seen.insert(update.dot);
-                log.push(update);
+                log.keep(update, &self.config.limits, floor);
             }
             Record::Merged { seen, clock, changes } => {
                 self.clock.witness(clock);
                 self.seen.join(&seen);
                 self.store.change(&changes, &self.seen);
-                log.clear();
+                *log = UpdateLog::default();
                 floor.join(&self.seen);
             }
             Record::Everything {
@@ -232,7 +239,8 @@ impl Replica {
                 self.store = Store::restore(objects, covered);
                 self.seen = seen;
                 *floor = self.seen.clone();
-                *log = updates;
+                *log = UpdateLog::default();
+                updates.into_iter().for_each(|update| log.keep(update, &self.config.limits, floor));
             }
         }
     }
@@ -256,6 +264,12 @@ impl Replica {
 impl Replica {
     pub(super) fn wall(&self, now: Time) -> WallTime {
         WallTime(self.config.wall_at_zero.max(self.followed_at_zero).0.saturating_add(now.0))
+    }
+
+    /// Handles [`Request::SetMemory`](super::Request::SetMemory), and returns the new limits.
+    pub(super) fn set_memory(&mut self, room_bytes: usize, buffer_bytes_max: usize) -> &Limits {
+        self.config.limits = Limits { room_bytes, buffer_bytes_max, ..self.config.limits };
+        &self.config.limits
     }
 
     /// Checks whether this replica may answer reads.
@@ -304,8 +318,13 @@ impl Replica {
         let deltas: Vec<_> =
             writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
         let bytes_max = self.quota_bytes();
-        if self.store.memory_bytes_after(&deltas) > self.store.memory_bytes().max(bytes_max) {
+        let bytes = self.store.memory_bytes_after(&deltas);
+        let grows = bytes > self.store.memory_bytes();
+        if grows && bytes > bytes_max {
             return Err(Refusal::OverQuota { bytes_max });
+        }
+        if grows && bytes > self.config.limits.room_bytes {
+            return Err(Refusal::NoRoom);
         }
         Ok(self.update(now, deltas, after, out))
     }
@@ -520,6 +539,7 @@ impl Replica {
             return None;
         }
         self.next_gossip = now + self.config.timing.gossip;
+        self.maybe_abandon_pull(now);
         if self.maybe_follow(now, self.clock.latest().wall) {
             // The hosts' clocks no longer align the replicas, so the digests must carry the current time.
             self.clock.witness(Stamp { wall: self.wall(now), logical: 0, origin: self.origin });

@@ -5,10 +5,12 @@
 //! is the sum over the leaves. The digest of a cell covers its object and its dot, which determine its
 //! contents.
 
+use super::cells::Cells;
 use super::dots::{CausalContext, Dot};
 use super::object::{Cell, Content, Delta, Kind, Name, Object, Value, content, merge, normalise};
 use super::update::{Answer, Objects, Update};
 use crate::fingerprint::Fingerprint;
+use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -25,7 +27,9 @@ const CELL_BYTES: usize = 320;
 /// The objects of a replica.
 #[derive(Clone, Debug)]
 pub struct Store {
-    objects: BTreeMap<Name, Object>,
+    objects: BTreeMap<Name, Cells>,
+    /// The objects that have only tombstones. They are apart, so that lists do not pass them.
+    deleted: BTreeMap<Name, Cells>,
     memory_bytes: usize,
     leaves: Vec<u64>,
     tombstones: BTreeSet<(Dot, Name)>,
@@ -33,6 +37,7 @@ pub struct Store {
     /// eventual level, where an effect may arrive before its cause.
     covered: BTreeSet<(Dot, Name)>,
     covered_bytes: usize,
+    covered_digest: u64,
 }
 
 /// Changes of a merge, to be recorded.
@@ -46,15 +51,25 @@ pub struct Changes {
     pub covered: Vec<(Dot, Name)>,
 }
 
+impl Changes {
+    /// Estimated memory of the changed cells in bytes, without the values of removed ones.
+    pub fn memory_bytes(&self) -> usize {
+        let new = self.new.iter().map(|(name, _, cell)| cell_bytes(name, &cell.value));
+        new.chain(self.gone.iter().map(|(name, _)| covered_bytes(name))).sum()
+    }
+}
+
 impl Default for Store {
     fn default() -> Store {
         Store {
             objects: BTreeMap::new(),
+            deleted: BTreeMap::new(),
             memory_bytes: 0,
             leaves: vec![0; LEAVES],
             tombstones: BTreeSet::new(),
             covered: BTreeSet::new(),
             covered_bytes: 0,
+            covered_digest: 0,
         }
     }
 }
@@ -62,21 +77,17 @@ impl Default for Store {
 impl Store {
     /// Returns the contents of an object as a client sees it.
     pub fn read(&self, name: &Name) -> Content {
-        content(name.kind, self.objects.get(name))
+        content(name.kind, self.objects.get(name).map(Cells::to_object).as_deref())
     }
 
-    /// All objects that have cells, tombstones included.
-    pub fn objects(&self) -> impl Iterator<Item = (&Name, &Object)> {
-        self.objects.iter()
+    /// Number of objects, including deleted ones that still have a tombstone.
+    pub fn object_count(&self) -> usize {
+        self.objects.len() + self.deleted.len()
     }
 
-    /// Returns the non-empty objects whose keys begin with `prefix` and that come after `after`, ordered by
-    /// kind and key.
-    pub fn shown<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        after: Option<&'a Name>,
-    ) -> impl Iterator<Item = (&'a Name, Content)> {
+    /// Returns the names of the non-empty objects whose keys begin with `prefix` and that come after `after`,
+    /// ordered by kind and key.
+    pub fn shown<'a>(&'a self, prefix: &'a [u8], after: Option<&'a Name>) -> impl Iterator<Item = &'a Name> {
         let of_kind = move |kind: Kind| {
             let first = Name { kind, key: Bytes::copy_from_slice(prefix) };
             let from = match after {
@@ -86,10 +97,7 @@ impl Store {
             let follows = move |name: &Name| name.kind == kind && name.key.starts_with(prefix);
             self.objects.range((from, Bound::Unbounded)).take_while(move |(name, _)| follows(name))
         };
-        let found = Kind::ALL.into_iter().flat_map(of_kind);
-        found
-            .map(|(name, object)| (name, content(name.kind, Some(object))))
-            .filter(|(_, content)| !content.is_nothing())
+        Kind::ALL.into_iter().flat_map(of_kind).map(|(name, _)| name)
     }
 
     /// Estimated memory of all objects, in bytes.
@@ -106,7 +114,7 @@ impl Store {
             if name.kind == Kind::Counter && self.objects.contains_key(name) {
                 continue;
             }
-            let covered = covers.iter().filter_map(|dot| self.objects.get(name)?.get(dot));
+            let covered = covers.iter().filter_map(|dot| self.object(name)?.get(dot));
             bytes -= covered.map(|cell| cell_bytes(name, &cell.value)).sum::<usize>();
             bytes += value.as_ref().map_or(0, |value| cell_bytes(name, value));
         }
@@ -126,16 +134,25 @@ impl Store {
     /// Digest of the whole store. It is equal on replicas with the same cells and the same replaced cells of
     /// missing updates.
     pub fn root(&self) -> u64 {
-        let covered = self.covered.iter().map(|(dot, name)| digest(name, *dot).rotate_left(1));
-        self.leaves.iter().copied().chain(covered).fold(0, u64::wrapping_add)
+        self.leaves.iter().copied().fold(self.covered_digest, u64::wrapping_add)
     }
 
     pub(super) fn leaves(&self) -> &[u64] {
         &self.leaves
     }
 
-    pub(super) fn object(&self, name: &Name) -> Option<&Object> {
-        self.objects.get(name)
+    pub(super) fn object(&self, name: &Name) -> Option<&Cells> {
+        self.objects.get(name).or_else(|| self.deleted.get(name))
+    }
+
+    /// All objects in the order of their names, including deleted ones.
+    pub(super) fn objects(&self) -> impl Iterator<Item = (&Name, &Cells)> {
+        let mut objects = self.objects.iter().peekable();
+        let mut deleted = self.deleted.iter().peekable();
+        core::iter::from_fn(move || {
+            let next = objects.peek().map(|(name, _)| *name);
+            deleted.next_if(|(name, _)| next.is_none_or(|next| *name < next)).or_else(|| objects.next())
+        })
     }
 
     /// Applies a new update. `seen` is the context before it.
@@ -143,13 +160,12 @@ impl Store {
         for delta in &update.deltas {
             for dot in &delta.covers {
                 self.remove(&delta.object, *dot);
-                if !seen.contains(*dot) && self.covered.insert((*dot, delta.object.clone())) {
-                    self.covered_bytes += covered_bytes(&delta.object);
+                if !seen.contains(*dot) {
+                    self.cover(&delta.object, *dot);
                 }
             }
-            if self.covered.remove(&(update.dot, delta.object.clone())) {
-                self.covered_bytes -= covered_bytes(&delta.object);
-            } else if let Some(value) = &delta.value {
+            let is_replaced = self.uncover(&delta.object, update.dot);
+            if !is_replaced && let Some(value) = &delta.value {
                 let cell = Cell { stamp: update.stamp, value: value.clone() };
                 self.insert(&delta.object, update.dot, cell);
                 self.normalise(&delta.object);
@@ -159,8 +175,8 @@ impl Store {
 
     /// Creates a store from its objects and the replaced cells of missing updates.
     pub(super) fn restore(objects: Objects, covered: Vec<(Dot, Name)>) -> Store {
-        let mut store = Store { covered: covered.into_iter().collect(), ..Store::default() };
-        store.count_covered();
+        let mut store = Store::default();
+        covered.into_iter().for_each(|(dot, name)| store.cover(&name, dot));
         for (name, cells) in objects {
             cells.into_iter().for_each(|(dot, cell)| store.insert(&name, dot, cell));
         }
@@ -172,9 +188,9 @@ impl Store {
     }
 
     /// Returns the objects in these leaves.
-    pub(super) fn of_leaves(&self, wanted: &[u64]) -> impl Iterator<Item = (&Name, &Object)> {
+    pub(super) fn of_leaves(&self, wanted: &[u64]) -> impl Iterator<Item = (&Name, &Cells)> {
         let wanted = flags(wanted);
-        self.objects.iter().filter(move |(name, _)| wanted[leaf(name) as usize])
+        self.objects().filter(move |(name, _)| wanted[leaf(name) as usize])
     }
 
     /// Computes the changes of a merge with another replica.
@@ -191,13 +207,13 @@ impl Store {
         let leaves = flags(&answer.leaves);
         let mut changes = Changes::default();
         let nothing = Object::new();
-        let names = self.objects.keys().chain(theirs.keys());
+        let names = self.objects().map(|(name, _)| name).chain(theirs.keys());
         let mut names: Vec<&Name> = names.filter(|name| leaves[leaf(name) as usize]).collect();
         names.sort();
         names.dedup();
         for name in names {
-            let own = self.objects.get(name).unwrap_or(&nothing);
-            let merged = merge(name.kind, own, seen, theirs.get(name).unwrap_or(&nothing), &answer.seen);
+            let own = self.object(name).map_or(Cow::Borrowed(&nothing), Cells::to_object);
+            let merged = merge(name.kind, &own, seen, theirs.get(name).unwrap_or(&nothing), &answer.seen);
             let gone = own.keys().filter(|dot| !merged.contains_key(*dot));
             changes.gone.extend(gone.map(|dot| (name.clone(), *dot)));
             let is_covered = |dot: &Dot| self.covered.contains(&(*dot, name.clone()));
@@ -206,7 +222,7 @@ impl Store {
         }
         // If an update has reached another leaf since then, and the sender had seen it, the sender has
         // already replaced it.
-        for (name, object) in self.objects.iter().filter(|(name, _)| !leaves[leaf(name) as usize]) {
+        for (name, object) in self.objects().filter(|(name, _)| !leaves[leaf(name) as usize]) {
             let replaced = object.keys().filter(|dot| since.contains(**dot) && answer.seen.contains(**dot));
             changes.gone.extend(replaced.map(|dot| (name.clone(), *dot)));
         }
@@ -223,63 +239,97 @@ impl Store {
     pub(super) fn change(&mut self, changes: &Changes, seen: &CausalContext) {
         changes.gone.iter().for_each(|(name, dot)| self.remove(name, *dot));
         changes.new.iter().for_each(|(name, dot, cell)| self.insert(name, *dot, cell.clone()));
-        self.covered.extend(changes.covered.iter().cloned());
-        self.covered.retain(|(dot, _)| !seen.contains(*dot));
-        self.count_covered();
+        changes.covered.iter().for_each(|(dot, name)| self.cover(name, *dot));
+        for (dot, name) in within(&self.covered, seen) {
+            self.uncover(&name, dot);
+        }
     }
 
-    fn count_covered(&mut self) {
-        self.covered_bytes = self.covered.iter().map(|(_, name)| covered_bytes(name)).sum();
+    /// Removes the stable tombstones, without visiting the others.
+    pub(super) fn purge_tombstones(&mut self, stable: &CausalContext) {
+        for (dot, name) in within(&self.tombstones, stable) {
+            self.remove(&name, dot);
+        }
     }
 
-    /// Removes the stable tombstones, and returns their number.
-    pub(super) fn purge_tombstones(&mut self, stable: &CausalContext) -> usize {
-        let dots: Vec<(Dot, Name)> =
-            self.tombstones.iter().filter(|(dot, _)| stable.contains(*dot)).cloned().collect();
-        dots.iter().for_each(|(dot, name)| self.remove(name, *dot));
-        dots.len()
+    /// Remembers that a cell of a missing update is already replaced.
+    fn cover(&mut self, name: &Name, dot: Dot) {
+        if self.covered.insert((dot, name.clone())) {
+            self.covered_bytes += covered_bytes(name);
+            self.covered_digest = self.covered_digest.wrapping_add(digest(name, dot).rotate_left(1));
+        }
+    }
+
+    /// Forgets such a cell. Returns false if it was not replaced.
+    fn uncover(&mut self, name: &Name, dot: Dot) -> bool {
+        let was_covered = self.covered.remove(&(dot, name.clone()));
+        if was_covered {
+            self.covered_bytes -= covered_bytes(name);
+            self.covered_digest = self.covered_digest.wrapping_sub(digest(name, dot).rotate_left(1));
+        }
+        was_covered
     }
 
     fn insert(&mut self, name: &Name, dot: Dot, cell: Cell) {
-        if matches!(cell.value, Value::Tombstone) {
+        let is_tombstone = cell.value == Value::Tombstone;
+        self.memory_bytes += cell_bytes(name, &cell.value);
+        let (name, mut cells) = self.take(name).unwrap_or_else(|| (name.clone(), Cells::new()));
+        let leaf = &mut self.leaves[leaf(&name) as usize];
+        match cells.insert(dot, cell) {
+            Some(replaced) => self.memory_bytes -= cell_bytes(&name, &replaced.value),
+            None => *leaf = leaf.wrapping_add(digest(&name, dot)),
+        }
+        if is_tombstone {
             self.tombstones.insert((dot, name.clone()));
         }
-        let leaf = &mut self.leaves[leaf(name) as usize];
-        self.memory_bytes += cell_bytes(name, &cell.value);
-        // Most objects have one cell.
-        let object = self.objects.entry(name.clone()).or_insert_with(|| Object::with_capacity(1));
-        match object.insert(dot, cell) {
-            Some(replaced) => self.memory_bytes -= cell_bytes(name, &replaced.value),
-            None => *leaf = leaf.wrapping_add(digest(name, dot)),
-        }
+        self.put_back(name, cells);
     }
 
     fn remove(&mut self, name: &Name, dot: Dot) {
-        let Some(object) = self.objects.get_mut(name) else { return };
-        let Some(cell) = object.remove(&dot) else { return };
+        let Some((own_name, mut cells)) = self.take(name) else { return };
+        let removed = cells.remove(&dot);
+        self.put_back(own_name, cells);
+        let Some(cell) = removed else { return };
+
         self.memory_bytes -= cell_bytes(name, &cell.value);
-        if object.is_empty() {
-            self.objects.remove(name);
-        } else {
-            shrink(object);
-        }
-        if matches!(cell.value, Value::Tombstone) {
+        if cell.value == Value::Tombstone {
             self.tombstones.remove(&(dot, name.clone()));
         }
         let leaf = &mut self.leaves[leaf(name) as usize];
         *leaf = leaf.wrapping_sub(digest(name, dot));
     }
 
+    /// Takes an object out for a change, after which it may belong to the other map.
+    fn take(&mut self, name: &Name) -> Option<(Name, Cells)> {
+        self.objects.remove_entry(name).or_else(|| self.deleted.remove_entry(name))
+    }
+
+    fn put_back(&mut self, name: Name, cells: Cells) {
+        if cells.len() > 0 {
+            let map = if cells.is_deleted() { &mut self.deleted } else { &mut self.objects };
+            map.insert(name, cells);
+        }
+    }
+
     fn normalise(&mut self, name: &Name) {
         if !matches!(name.kind, Kind::Register | Kind::Counter) {
             return;
         }
-        let Some(object) = self.objects.get(name).filter(|object| object.len() > 1) else { return };
-        let mut wanted = object.clone();
+        let Some(cells) = self.object(name).filter(|cells| cells.len() > 1) else { return };
+        let mut wanted = cells.to_object().into_owned();
         normalise(name.kind, &mut wanted);
-        let gone: Vec<Dot> = object.keys().filter(|dot| !wanted.contains_key(*dot)).copied().collect();
+        let gone: Vec<Dot> = cells.keys().filter(|dot| !wanted.contains_key(*dot)).copied().collect();
         gone.into_iter().for_each(|dot| self.remove(name, dot));
     }
+}
+
+/// Returns the cells whose dots are in `context`.
+fn within(cells: &BTreeSet<(Dot, Name)>, context: &CausalContext) -> Vec<(Dot, Name)> {
+    let of_range = |(first, last): (Dot, Dot)| {
+        let lowest = Name { kind: Kind::ALL[0], key: Bytes::new() };
+        cells.range((first, lowest)..).take_while(move |(dot, _)| *dot <= last)
+    };
+    context.ranges().flat_map(of_range).cloned().collect()
 }
 
 /// Returns the estimated memory of a cell. Each counts its key, as the record of a merge does.
@@ -294,15 +344,6 @@ fn cell_bytes(name: &Name, value: &Value) -> usize {
 /// Returns the estimated memory for a replaced cell of a missing update.
 pub(super) fn covered_bytes(name: &Name) -> usize {
     cell_bytes(name, &Value::Tombstone)
-}
-
-/// Frees the room of removed cells, so that the estimate of the remaining ones covers the object.
-fn shrink(object: &mut Object) {
-    let mut cells = core::mem::take(object).into_tuple_vec();
-    if cells.capacity() >= 3 * cells.len() {
-        cells.shrink_to_fit();
-    }
-    *object = Object::from_sorted_store_unchecked(cells);
 }
 
 /// Returns, for each leaf, true if it is one of `leaves`.
@@ -321,24 +362,4 @@ fn digest(name: &Name, dot: Dot) -> u64 {
     let mut digest = Fingerprint::new();
     (name, dot).hash(&mut digest);
     digest.finish()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::{Origin, Stamp, WallTime};
-    use super::*;
-    use crate::types::{Incarnation, NodeId};
-
-    #[test]
-    fn removed_cells_free_their_memory() {
-        let origin = Origin { node: NodeId(1), since: Incarnation(1) };
-        let stamp = Stamp { wall: WallTime(0), logical: 0, origin };
-        let cell = Cell { stamp, value: Value::Bytes { bytes: "v".into() } };
-        let mut store = Store::default();
-        let name = Name { kind: Kind::Siblings, key: "k".into() };
-        (1..=100).for_each(|count| store.insert(&name, Dot { origin, count }, cell.clone()));
-        (2..=100).for_each(|count| store.remove(&name, Dot { origin, count }));
-        assert_eq!(store.memory_bytes(), CELL_BYTES + 2);
-        assert!(store.objects.remove(&name).expect("one cell is left").into_tuple_vec().capacity() < 3);
-    }
 }

@@ -67,7 +67,7 @@ pub(super) struct UpdateLog {
 }
 
 impl UpdateLog {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Update> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Update> {
         self.updates.iter()
     }
 
@@ -84,6 +84,21 @@ impl UpdateLog {
     pub(super) fn push(&mut self, update: Update) {
         self.memory_bytes += update.memory_bytes();
         self.updates.push_back(update);
+    }
+
+    /// Adds an update, and then [trims](UpdateLog::trim) the log.
+    pub(super) fn keep(&mut self, update: Update, limits: &Limits, floor: &mut CausalContext) {
+        self.push(update);
+        self.trim(limits, |dot| floor.insert(dot));
+    }
+
+    /// Drops the oldest updates until the log is within its limits, or has only one.
+    pub(super) fn trim(&mut self, limits: &Limits, mut on_dropped: impl FnMut(Dot)) {
+        while self.updates.len() > 1
+            && (self.updates.len() > limits.log_max || self.memory_bytes > limits.buffer_bytes_max)
+        {
+            on_dropped(self.pop().expect("the log is not empty").dot);
+        }
     }
 
     /// Removes the oldest update.

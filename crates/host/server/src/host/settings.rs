@@ -64,6 +64,7 @@ pub(super) fn of_member(
             // A client's request is checked on arrival, and peers may have a higher limit.
             write_bytes_max: REQUEST_BYTES_MAX_MAX,
             quota_bytes: usize::try_from(config.weak_keyspace_quota).unwrap_or(usize::MAX),
+            room_bytes: usize::try_from(config.weak_room_bytes()).unwrap_or(usize::MAX),
             segment_bytes: runtime.segment_size,
             scrub_bytes_per_second: runtime.scrub_bytes_per_second,
             salt,

@@ -2,7 +2,7 @@
 
 #[path = "../../../../consensus/replica/tests/replica/disk.rs"]
 #[expect(dead_code, reason = "the tests of the replica use the rest")]
-mod disk;
+pub(super) mod disk;
 #[path = "../../../../consensus/replica/tests/replica/founder.rs"]
 mod founder;
 

@@ -1,9 +1,10 @@
 //! A host that runs a [`Member`] on each replica of a [`Cluster`], in virtual time.
 //!
 //! It has no files and no sockets. Passwords are hashed at once, reports such as `/status` are empty, causal
-//! and eventual keyspaces never start, and external participants never respond.
+//! and eventual keyspaces start only on request, and external participants never respond.
 
 use super::cluster::Cluster;
+use super::weak_files::MemoryFiles;
 use crate::Models;
 use crate::member::http::{Destination, ForwardError, Forwarded, HealthFacts, HostCall};
 use crate::member::maintenance::Measurement;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_auth::Password;
 use synod_engine::simulated::SimFiles;
+use synod_keyspaces::weak::host::WeakFiles;
 use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::ClusterId;
@@ -102,7 +104,14 @@ impl Host {
             is_stalled: false,
             forwarded: BTreeMap::new(),
             drops_responses: false,
-            environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7), room_bytes: usize::MAX },
+            environment: Roomy {
+                clock,
+                now: Time::ZERO,
+                rng: Rng::new(7),
+                room_bytes: usize::MAX,
+                weak: Vec::new(),
+                running: 0,
+            },
             files: Arc::default(),
             waits: 0,
             last_call: TaskId(0),
@@ -146,6 +155,7 @@ impl Host {
     pub(super) fn run_member(&mut self, at: usize) {
         let now = self.cluster.now;
         self.environment.now = now;
+        self.environment.running = at;
         let reads = self.files.disk_reads();
         self.members[at].run(now, self.cluster.replica_mut(at), &mut self.environment, &mut self.out);
         self.waits += self.files.disk_reads() - reads;
@@ -169,6 +179,7 @@ impl Host {
                 self.run_member(at);
                 is_idle &= self.out.requests.is_empty();
                 self.execute_outbox(at);
+                is_idle &= !self.deliver_weak(at);
             }
             let has_work = |at: usize| self.members[at].deadline().is_some_and(|it| it <= self.cluster.now);
             if is_idle && !self.cluster.running().into_iter().any(has_work) {
@@ -289,6 +300,10 @@ impl Host {
 pub(super) struct Roomy {
     /// Size of the largest response that has room.
     pub(super) room_bytes: usize,
+    /// The files of each member's weak keyspaces, if they have any.
+    pub(super) weak: Vec<MemoryFiles>,
+    /// The member that runs.
+    running: usize,
     clock: Clock,
     now: Time,
     rng: Rng,
@@ -319,6 +334,10 @@ impl Environment for Roomy {
 
     fn client_address(&self, member: NodeId) -> Option<String> {
         Some(format!("{member}:2379"))
+    }
+
+    fn weak_files(&mut self) -> Option<&mut dyn WeakFiles> {
+        Some(self.weak.get_mut(self.running)?)
     }
 
     fn is_connected(&self, _: NodeId) -> bool {

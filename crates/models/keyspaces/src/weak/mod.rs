@@ -9,13 +9,14 @@
 //! # The log
 //!
 //! The log holds every record since the last checkpoint. A checkpoint is a [`Record::Everything`] in a
-//! [`FrameKind::Restated`] frame at the beginning of a segment. Once it is durable, the segments before it
+//! `Restated` frame at the beginning of a segment. Once it is durable, the segments before it
 //! are removed. So the first existing segment has number 1 or begins with a checkpoint; anything else is
 //! damage.
 //!
 //! The process writes a new checkpoint when the records after the last one exceed a configured size and twice
 //! the size of that checkpoint. So a log is never much longer than three checkpoints, and each byte is
-//! rewritten half a time at most.
+//! rewritten half a time at most. A large merge is written as a checkpoint too, because its own record would
+//! be in memory beside the checkpoint that follows it, and beside the previous one at the next start.
 //!
 //! # Damage
 //!
@@ -25,11 +26,13 @@
 //! let it [join again](WeakNode::rejoin) with a new log.
 
 mod error;
+mod found;
 pub mod host;
 mod members;
 mod salvage;
 
 pub use error::WeakError;
+use found::Found;
 pub use members::Loss;
 use members::{Digests, keepers, roster_changes};
 pub use salvage::{WeakLog, verify_log};
@@ -38,13 +41,12 @@ use std::time::Duration;
 use synod_protocols::log::Ticket;
 use synod_protocols::release::{Held, Local};
 use synod_protocols::weak::{self, Event, Message, Record, Refusal, Request, WeakReplica};
-use synod_protocols::{Effects, Incarnation, Input, NodeId, Reader, Recovery, StorageFault, Time, Wire};
-use synod_replica::frame::{FrameKind, LogIdentity};
+use synod_protocols::{Effects, Incarnation, Input, NodeId, Recovery, StorageFault, Time, Wire};
+use synod_replica::frame::LogIdentity;
 use synod_replica::incarnations::{Incarnations, Start};
-use synod_replica::recovery::{self, LogEnd, Scanned, ScannedFrame, Scanner};
 use synod_replica::scrub::{LogScrub, Scrubber};
-use synod_replica::writer::{LogIndex, Volume, Writer};
-use synod_replica::{ClusterId, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, StartError};
+use synod_replica::writer::{Volume, Writer};
+use synod_replica::{ClusterId, Disk, DiskCommand, DiskFault, DiskReply, StartError};
 
 /// Time for which the log must be idle before a mark covers its last frame.
 const MARK_DELAY: Duration = Duration::from_millis(20);
@@ -52,6 +54,8 @@ const MARK_DELAY: Duration = Duration::from_millis(20);
 const FULL_RETRY: Duration = Duration::from_millis(500);
 /// Size of the records that wait for the disk, in multiples of `batch_bytes_max`, beyond which it is behind.
 const BACKLOG_BATCHES_MAX: usize = 64;
+/// Ratio of the objects' memory to that of the smallest merge that is written as a checkpoint.
+const LARGE_MERGE_DIVISOR: usize = 8;
 /// Duration of one append after which the disk is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
@@ -129,6 +133,17 @@ pub struct WeakStats {
     pub buffered_bytes: u64,
 }
 
+/// A replica's part of the memory of all weak keyspaces, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Share {
+    /// Limit of its objects.
+    room_bytes: usize,
+    /// Limit of its updates that wait for members or for their dependencies.
+    buffer_bytes_max: usize,
+    /// Limit of its records that wait for the disk.
+    backlog_bytes_max: usize,
+}
+
 /// Progress of the disk. It limits the records and effects that wait for a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pace {
@@ -157,6 +172,8 @@ pub struct WeakNode<P: WeakReplica> {
     last_blank_frame: u64,
     compact_bytes: u64,
     backlog_bytes_max: usize,
+    /// The latest part of the member's memory, if the host shares that.
+    share: Option<Share>,
     /// Start of the append in flight.
     appending_since: Option<Time>,
     pace: Pace,
@@ -186,7 +203,7 @@ impl<P: WeakReplica> WeakNode<P> {
         out: &mut WeakOutbox,
     ) -> Result<Self, StartError> {
         let found = Found::read(disk, Self::identity(&config), config.blank, Some(config.salt))?;
-        Ok(Self::recover(config, found, now, out))
+        found.contents.replay(disk, |records| Self::recover(config, found, records, now, out))
     }
 
     /// Starts a replica with a new log on the empty `disk`, in place of the log on `damaged`.
@@ -208,15 +225,18 @@ impl<P: WeakReplica> WeakNode<P> {
     ) -> Result<Self, StartError> {
         let identity = Self::identity(&config);
         let mut found = Found::read(disk, identity, Blank::Joins, Some(config.salt))?;
-        match Found::read(damaged, identity, Blank::Lost, None) {
-            // Later records may depend on the lost ones.
-            Ok(old) => found.records.extend(old.records.into_iter().take_while(Option::is_some)),
-            Err(StartError::Foreign { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        found.contents.is_empty = false;
         let origin = weak::Origin { node: config.replica.id, since: config.replica.incarnation };
-        found.records.push(Some(Record::Began { origin, is_joining: true }));
-        let mut node = Self::recover(config, found, now, out);
+        let began = Some(Record::Began { origin, is_joining: true });
+        let recover = |kept: &mut dyn Iterator<Item = Option<Record>>| {
+            // Later records may depend on the lost ones.
+            Self::recover(config, found, &mut kept.take_while(Option::is_some).chain([began]), now, out)
+        };
+        let mut node = match Found::read(damaged, identity, Blank::Lost, None) {
+            Ok(old) => old.contents.replay(damaged, recover)?,
+            Err(StartError::Foreign { .. }) => recover(&mut std::iter::empty()),
+            Err(error) => return Err(error),
+        };
         node.last_blank_frame = node.writer.as_ref().map_or(0, Writer::last_sequence);
         node.compact(now, out);
         Ok(node)
@@ -230,7 +250,13 @@ impl<P: WeakReplica> WeakNode<P> {
         }
     }
 
-    fn recover(config: WeakNodeConfig, found: Found, now: Time, out: &mut WeakOutbox) -> Self {
+    fn recover(
+        config: WeakNodeConfig,
+        found: Found,
+        records: &mut dyn Iterator<Item = Option<Record>>,
+        now: Time,
+        out: &mut WeakOutbox,
+    ) -> Self {
         let identity = Self::identity(&config);
         let WeakNodeConfig { mut replica, blank, segment_bytes, batch_bytes_max, compact_bytes, .. } = config;
         // Incarnation numbers must be unique, whatever number the host passes.
@@ -239,16 +265,13 @@ impl<P: WeakReplica> WeakNode<P> {
         let mut starts = Incarnations::default();
         starts.begin(start, 0);
         let mut effects = Effects::new();
-        let blank_end = found.end.filter(|_| found.records.is_empty());
-        let mut records = found.records.into_iter();
+        let blank_end = found.end.filter(|_| found.contents.is_empty);
         let process = match (&found.damage, blank) {
-            (Some(_), _) => {
-                P::recover(replica, Recovery::Damaged { records: &mut records }, (), now, &mut effects)
-            }
-            (None, Blank::Bootstraps) if records.len() == 0 => {
+            (Some(_), _) => P::recover(replica, Recovery::Damaged { records }, (), now, &mut effects),
+            (None, Blank::Bootstraps) if found.contents.is_empty => {
                 P::recover(replica, Recovery::First, (), now, &mut effects)
             }
-            (None, Blank::Joins) if records.len() == 0 => {
+            (None, Blank::Joins) if found.contents.is_empty => {
                 P::recover(replica, Recovery::Join, (), now, &mut effects)
             }
             (None, _) => {
@@ -272,6 +295,7 @@ impl<P: WeakReplica> WeakNode<P> {
             last_blank_frame: blank_end.map_or(0, |end| end.next_sequence),
             compact_bytes,
             backlog_bytes_max: batch_bytes_max.saturating_mul(BACKLOG_BATCHES_MAX),
+            share: None,
             appending_since: None,
             pace: Pace::Normal,
             is_compacting: false,
@@ -294,111 +318,6 @@ impl<P: WeakReplica> WeakNode<P> {
 /// like those of different clusters.
 fn log_number(cluster: weak::ClusterId, keyspace: weak::KeyspaceId) -> ClusterId {
     ClusterId(synod_protocols::rng::keyed(cluster.0, keyspace.0, 0))
-}
-
-/// Contents of a log.
-struct Found {
-    /// Records since the last checkpoint, in order. `None` stands for lost records.
-    records: Vec<Option<Record>>,
-    incarnation: Incarnation,
-    index: LogIndex,
-    damage: Option<String>,
-    /// Description of damage that has cost no record.
-    bad_header: Option<String>,
-    /// End of the log; `None` if it is damaged.
-    end: Option<LogEnd>,
-}
-
-impl Found {
-    /// Reads a log. With a salt for a new log, also prepares an intact log for new frames.
-    fn read(
-        disk: &mut dyn Disk,
-        identity: LogIdentity,
-        blank: Blank,
-        new_salt: Option<u64>,
-    ) -> Result<Found, StartError> {
-        let mut found = Found {
-            records: Vec::new(),
-            incarnation: Incarnation(0),
-            index: LogIndex::default(),
-            damage: None,
-            bad_header: None,
-            end: None,
-        };
-        let first = disk.segments().map_err(StartError::Disk)?.first().map_or(SegmentId(1), |(id, _)| *id);
-        let mut scanner = Scanner::open(disk, identity, first)?;
-        found.index = LogIndex::new(scanner.oldest());
-        found.scan(&mut scanner, first)?;
-        if found.records.is_empty() && blank == Blank::Lost {
-            found.lose(
-                "the log is empty, although this member has taken part in this keyspace before".to_owned(),
-            );
-        }
-        if let Some(new_salt) = new_salt.filter(|_| found.damage.is_none()) {
-            found.end = Some(scanner.finish(new_salt)?);
-        }
-        Ok(found)
-    }
-
-    fn scan(&mut self, scanner: &mut Scanner<'_>, first: SegmentId) -> Result<(), StartError> {
-        let mut is_first = true;
-        while let Some(scanned) = scanner.next_frame()? {
-            match scanned {
-                Scanned::Mark(_) => {}
-                Scanned::BadHeader(what) => self.bad_header = Some(what),
-                Scanned::Frame(frame) => {
-                    let is_cut = std::mem::take(&mut is_first) && first > SegmentId(1);
-                    if is_cut && frame.frame.kind != FrameKind::Restated {
-                        self.lose(format!("the segments before {} are missing", first.0));
-                    }
-                    self.take(&frame)?;
-                }
-                Scanned::Lost(recovery::Loss { what, frames }) => {
-                    self.lose(what);
-                    // Each lost frame may have started an incarnation.
-                    self.incarnation.0 += frames;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn lose(&mut self, what: String) {
-        self.records.push(None);
-        self.damage.get_or_insert(what);
-    }
-
-    fn take(&mut self, found: &ScannedFrame) -> Result<(), StartError> {
-        let ScannedFrame { frame, segment, offset, .. } = found;
-        let restates = frame.kind == FrameKind::Restated;
-        self.index.add_unpositioned(found);
-        let mut rest = Reader::new(frame.body.clone());
-        let incarnation = match frame.kind {
-            FrameKind::Started => Start::decode(&mut rest).map(|start| start.incarnation),
-            FrameKind::Restated => Incarnations::decode(&mut rest).map(|starts| starts.incarnation()),
-            _ => Ok(self.incarnation),
-        };
-        let unreadable = |why| StartError::Foreign {
-            what: format!("the starts in frame {} cannot be decoded: {why}", frame.sequence),
-        };
-        self.incarnation = self.incarnation.max(incarnation.map_err(unreadable)?);
-        if restates {
-            // The checkpoint replaces everything before it, damaged or not.
-            self.records.clear();
-            self.damage = None;
-        }
-        while matches!(frame.kind, FrameKind::Records | FrameKind::Restated) && rest.remaining() > 0 {
-            let record = Record::decode(&mut rest).map_err(|why| StartError::Foreign {
-                what: format!(
-                    "a record in frame {}, at offset {offset} of segment {}, is intact but cannot be \
-                     decoded: {why}. If a newer version of Synod wrote it, use that version",
-                    frame.sequence, segment.0
-                ),
-            })?;
-            self.records.push(Some(record));
-        }
-        Ok(())
-    }
 }
 
 /// Status.
@@ -474,6 +393,11 @@ impl<P: WeakReplica> WeakNode<P> {
         if self.pace == Pace::Stalled {
             self.effects.sends.clear();
         }
+        if self.effects.records.iter().any(|record| self.is_large_merge(record)) {
+            // The checkpoint has the effect of all records of this step.
+            self.effects.records.clear();
+            return self.compact(now, out);
+        }
         self.absorb(out);
     }
 
@@ -509,6 +433,28 @@ impl<P: WeakReplica> WeakNode<P> {
         }
     }
 
+    fn set_share(&mut self, now: Time, share: Share, out: &mut WeakOutbox) {
+        if self.share.replace(share) != Some(share) {
+            let Share { room_bytes, buffer_bytes_max, .. } = share;
+            self.step(now, Input::Request(Request::SetMemory { room_bytes, buffer_bytes_max }), out);
+        }
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.writer.as_ref().map_or(0, Writer::backlog_bytes)
+    }
+
+    /// Estimated memory of all that a checkpoint contains, in bytes.
+    fn live_bytes(&self) -> usize {
+        self.process.replica().store().memory_bytes() + self.process.buffered_bytes()
+    }
+
+    fn is_large_merge(&self, record: &Record) -> bool {
+        let Record::Merged { changes, .. } = record else { return false };
+        let bytes = changes.memory_bytes();
+        bytes as u64 > self.compact_bytes && bytes > self.live_bytes() / LARGE_MERGE_DIVISOR
+    }
+
     fn on_damaged(&mut self, what: String, out: &mut WeakOutbox) {
         if let Some(writer) = &self.writer {
             self.scrubber.begin_repair(writer);
@@ -522,10 +468,11 @@ impl<P: WeakReplica> WeakNode<P> {
     }
 
     fn pace_at(&self, now: Time) -> Pace {
-        let bytes_max = if self.pace == Pace::Normal { self.backlog_bytes_max } else { 0 };
+        let shared = self.share.map_or(usize::MAX, |share| share.backlog_bytes_max);
+        let bytes_max = if self.pace == Pace::Normal { self.backlog_bytes_max.min(shared) } else { 0 };
         if self.appending_since.is_some_and(|since| now.since(since) > STALLED_AFTER) {
             Pace::Stalled
-        } else if self.writer.as_ref().is_some_and(|writer| writer.backlog_bytes() > bytes_max) {
+        } else if self.backlog_bytes() > bytes_max {
             Pace::Behind
         } else {
             Pace::Normal
@@ -534,6 +481,7 @@ impl<P: WeakReplica> WeakNode<P> {
 
     /// Distributes the effects of one step.
     fn absorb(&mut self, out: &mut WeakOutbox) {
+        let live_bytes = self.live_bytes();
         let Some(writer) = &mut self.writer else {
             // A process that abstains answers its clients, but sends no messages.
             out.events.extend(self.effects.events.drain(..).map(|emit| emit.event));
@@ -543,7 +491,7 @@ impl<P: WeakReplica> WeakNode<P> {
         while let Some(at) = records.iter().position(|record| matches!(record, Record::Everything { .. })) {
             let mut rest = records.split_off(at);
             push(writer, &mut records);
-            writer.push_everything(&self.starts, &rest.remove(0));
+            writer.push_everything(&self.starts, &rest.remove(0), live_bytes);
             records = rest;
         }
         push(writer, &mut records);
@@ -568,7 +516,7 @@ impl<P: WeakReplica> WeakNode<P> {
         };
         let has_grown = since > self.compact_bytes.max(2 * everything);
         // Deletions add little to the log, but may leave most of it dead.
-        let live = (self.process.replica().store().memory_bytes() + self.process.buffered_bytes()) as u64;
+        let live = self.live_bytes() as u64;
         let is_mostly_dead = since > 0 && everything + since > self.compact_bytes.saturating_add(2 * live);
         let is_due = self.log_scrub().is_repairing || has_grown || is_mostly_dead;
         is_due && !self.is_compacting && !self.is_full

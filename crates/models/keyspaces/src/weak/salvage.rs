@@ -48,17 +48,17 @@ impl WeakLog {
     /// # Errors
     /// As [`WeakNode::start`](super::WeakNode::start).
     pub fn salvage(&self, disk: &mut impl Disk) -> Result<(Contents, Option<String>), StartError> {
-        let Found { records, incarnation, damage, .. } =
+        let Found { contents, incarnation, damage, .. } =
             Found::read(disk, self.identity, Blank::Bootstraps, None)?;
-        let is_empty = records.is_empty();
         let config = weak::Config { incarnation, ..weak::Config::new(self.identity.node, Vec::new()) };
-        let from = Recovery::Damaged { records: &mut records.into_iter() };
         // Both levels recover their objects in the same way.
-        let process = Eventual::recover(config, from, (), Time::ZERO, &mut Effects::new());
+        let process = contents.replay(disk, |records| {
+            Eventual::recover(config, Recovery::Damaged { records }, (), Time::ZERO, &mut Effects::new())
+        })?;
         let replica = process.replica();
         let why = match damage {
             Some(what) => Some(format!("its log is damaged ({what})")),
-            None if is_empty => Some("its log is missing or empty".to_owned()),
+            None if contents.is_empty => Some("its log is missing or empty".to_owned()),
             None if replica.may_read() == Err(weak::Refusal::Joining) => {
                 Some("this member had not caught up with it".to_owned())
             }
@@ -87,7 +87,7 @@ impl WeakLog {
             return Err(foreign("the contents have an impossible incarnation"));
         }
         let found = Found::read(disk, self.identity, Blank::Bootstraps, Some(salt))?;
-        let end = found.end.filter(|_| found.records.is_empty());
+        let end = found.end.filter(|_| found.contents.is_empty);
         let end = end.ok_or_else(|| foreign("the log exists already"))?;
         let mut starts = Incarnations::default();
         starts.begin(Start { incarnation, nonce: 0 }, 0);
@@ -103,7 +103,7 @@ impl WeakLog {
             log: Vec::new(),
         };
         let mut writer = Writer::new(self.identity, SEGMENT_BYTES, usize::MAX, end, found.index);
-        writer.push_everything(&starts, &checkpoint);
+        writer.push_everything(&starts, &checkpoint, 0);
         let append = writer.start_append(Ticket(1)).expect("the checkpoint waits");
         match append.execute(disk) {
             DiskReply::Appended { result, .. } => result.map(|()| incarnation).map_err(StartError::Disk),

@@ -83,6 +83,9 @@ impl WeakHost {
                 Err(error) => return Err(log_failure(&space.name, &error)),
             }
         }
+        for space in &catalog.keyspaces {
+            self.share_memory(now, space.id);
+        }
         Ok(())
     }
 
@@ -129,7 +132,7 @@ impl WeakHost {
         peers.sort_unstable();
         peers.dedup();
 
-        let config = self.node_config(space, &peers, catalog.incarnation, secret);
+        let config = self.node_config(space, &peers, catalog, secret);
         let mut hosted = self.recover(now, space, config, catalog, files)?;
         if let Some(what) = hosted.damage() {
             self.lines.push(format!(
@@ -155,7 +158,7 @@ impl WeakHost {
         &self,
         space: &Keyspace,
         peers: &[NodeId],
-        incarnation: Incarnation,
+        catalog: &Catalog<'_>,
         secret: Secret,
     ) -> WeakNodeConfig {
         let is_founder = space.founders.contains(&self.id);
@@ -164,7 +167,7 @@ impl WeakHost {
         let replica = weak::Config {
             cluster: weak::ClusterId(self.cluster.0),
             keyspace: weak::KeyspaceId(space.id.0),
-            incarnation: self.begun.unused_incarnation(space.id, incarnation),
+            incarnation: self.begun.unused_incarnation(space.id, catalog.incarnation),
             wall_at_zero: self.wall_at_zero,
             secret: weak::Secret(secret.0),
             timing: TIMING,
@@ -172,6 +175,7 @@ impl WeakHost {
                 write_bytes_max: self.config.write_bytes_max,
                 waiting_max: self.config.requests_max,
                 store_bytes_max: self.config.quota_bytes,
+                buffer_bytes_max: self.buffer_bytes_max(catalog.keyspaces.len()),
                 ..Limits::default()
             },
             ..weak::Config::new(self.id, members.to_vec())

@@ -13,6 +13,7 @@
 mod begun;
 mod files;
 mod lifecycle;
+mod memory;
 mod queues;
 mod replica;
 mod reports;
@@ -56,6 +57,8 @@ pub struct WeakConfig {
     pub write_bytes_max: usize,
     /// Quota of each keyspace's objects, in bytes of memory.
     pub quota_bytes: usize,
+    /// Memory for the objects of all keyspaces together, in bytes. Their buffers are limited in proportion.
+    pub room_bytes: usize,
     /// Size of a log's segments, in bytes. Each keyspace uses at most 4 MiB.
     pub segment_bytes: u64,
     /// Maximum rate at which scrubbing reads the logs, in bytes per second.
@@ -70,6 +73,7 @@ impl Default for WeakConfig {
             requests_max: 4_096,
             write_bytes_max: 1 << 20,
             quota_bytes: 128 << 20,
+            room_bytes: usize::MAX,
             segment_bytes: u64::MAX,
             scrub_bytes_per_second: u64::MAX,
             salt: 0,
@@ -144,6 +148,8 @@ pub struct WeakHost {
     /// Wall time at which the monotonic clock was zero.
     wall_at_zero: WallTime,
     scrubs: Scrubs,
+    /// Memory that clients may still add while this member is cut off or catches up, in bytes.
+    allowance_bytes: Option<usize>,
 
     /// Current connections.
     links: LiteMap<NodeId, LinkSession>,
@@ -172,6 +178,7 @@ impl WeakHost {
             follow_at: Time::ZERO,
             wall_at_zero: WallTime(0),
             scrubs: Scrubs::default(),
+            allowance_bytes: None,
             links: LiteMap::new(),
             queues: Queues::default(),
             withholds_data: false,
@@ -204,11 +211,17 @@ impl WeakHost {
     /// Handles one input.
     pub fn step(&mut self, now: Time, input: WeakInput) {
         match input {
-            WeakInput::Message(from, space, message) => match self.hosted.get_mut(&space) {
-                Some(hosted) => hosted.on_message(now, from, message),
-                // Either the keyspace was dropped, or the registry lags and gossip repeats the message later.
-                None => self.unknown += 1,
-            },
+            WeakInput::Message(from, space, message) => {
+                // Updates need room in the backlog, and may release waiting writes.
+                if matches!(message, Message::Updates { .. } | Message::Part { .. }) {
+                    self.share_memory(now, space);
+                }
+                match self.hosted.get_mut(&space) {
+                    Some(hosted) => hosted.on_message(now, from, message),
+                    // Either the keyspace was dropped, or the registry lags and gossip repeats the message.
+                    None => self.unknown += 1,
+                }
+            }
             WeakInput::LinkUp(peer, session) => {
                 self.links.insert(peer, session);
                 self.step_all(now, || ReplicaInput::LinkUp { peer, session });
@@ -231,6 +244,9 @@ impl WeakHost {
     /// Begins a request, which gets exactly one [answer](WeakHost::take_answers). Its ticket must be unique,
     /// and not zero.
     pub fn request(&mut self, now: Time, space: KeyspaceId, ticket: Ticket, request: WeakRequest) {
+        if matches!(request, WeakRequest::Write { .. }) {
+            self.share_memory(now, space);
+        }
         let waiting: usize = self.hosted.values().map(|hosted| hosted.waiting.len()).sum();
         let Some(hosted) = self.hosted.get_mut(&space) else {
             return self.answers.push((ticket, Err(WeakError::NotHere)));
@@ -247,7 +263,11 @@ impl WeakHost {
             WeakRequest::Write { token, writes } => Request::Write { ticket, token, writes },
         };
         hosted.waiting.insert(ticket);
+        let bytes_before = hosted.object_bytes();
         hosted.step(now, ReplicaInput::Request(request));
+        if let Some(allowance) = &mut self.allowance_bytes {
+            *allowance = allowance.saturating_add(bytes_before).saturating_sub(hosted.object_bytes());
+        }
     }
 
     /// Sets the time since 1970 at which the monotonic clock was zero.
@@ -268,6 +288,7 @@ impl WeakHost {
         self.follow_at = now + FOLLOW_EVERY;
 
         let committed = committed();
+        self.update_allowance(&committed);
         let is_connected = |id| id == self.id || self.links.contains_key(&id);
         for (_, hosted) in &mut self.hosted {
             hosted.digests.retain(&committed);

@@ -1,11 +1,11 @@
 //! A running replica, causal or eventual.
 
-use crate::weak::{Digests, WeakNode, WeakNodeConfig, WeakOutbox, WeakStats};
+use crate::weak::{Digests, Share, WeakNode, WeakNodeConfig, WeakOutbox, WeakStats};
 use crate::{Keyspace, Model};
 use std::collections::BTreeSet;
 use std::mem;
 use synod_protocols::log::Ticket;
-use synod_protocols::weak::{self, Causal, Content, Eventual, Message, Name, Refusal, Request, WeakReplica};
+use synod_protocols::weak::{self, Causal, Eventual, Message, Request, WeakReplica};
 use synod_protocols::{Input, LinkSession, NodeId, Time};
 use synod_replica::{Disk, DiskReply, LogScrub, StartError};
 
@@ -73,21 +73,6 @@ impl Hosted {
         either!(&self.node, node => node.process().replica())
     }
 
-    /// Lists at most `max` objects after `after` whose keys begin with `prefix`, without a session.
-    ///
-    /// # Errors
-    /// Fails if the replica is not complete.
-    pub fn list(
-        &self,
-        prefix: &[u8],
-        after: Option<&Name>,
-        max: usize,
-    ) -> Result<Vec<(Name, Content)>, Refusal> {
-        self.state().may_read()?;
-        let shown = self.state().store().shown(prefix, after);
-        Ok(shown.take(max).map(|(name, content)| (name.clone(), content)).collect())
-    }
-
     /// Returns the statistics of its log.
     pub fn stats(&self) -> WeakStats {
         either!(&self.node, node => node.stats())
@@ -121,6 +106,19 @@ impl Hosted {
     pub(super) fn step(&mut self, now: Time, input: ReplicaInput) {
         self.is_touched = true;
         either!(&mut self.node, node => node.step(now, input.into_input(), &mut self.out));
+    }
+
+    pub(super) fn set_share(&mut self, now: Time, share: Share) {
+        self.is_touched = true;
+        either!(&mut self.node, node => node.set_share(now, share, &mut self.out));
+    }
+
+    pub(super) fn object_bytes(&self) -> usize {
+        self.state().store().memory_bytes()
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        either!(&self.node, node => node.backlog_bytes())
     }
 
     pub(super) fn on_message(&mut self, now: Time, from: NodeId, message: Message) {

@@ -27,7 +27,7 @@ const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
 /// The metrics, in the order in which they are displayed.
 const METRICS: [Metric; 18] = [
     gauge("keys", "Number of objects, including deleted ones that are still stored.", |hosted| {
-        hosted.state().store().objects().count() as u64
+        hosted.state().store().object_count() as u64
     }),
     gauge("memory-bytes", "Estimated memory of the objects.", |hosted| {
         hosted.state().store().memory_bytes() as u64

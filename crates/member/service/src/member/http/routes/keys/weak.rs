@@ -1,7 +1,7 @@
 //! Keys of causal and eventual keyspaces. This member serves them alone.
 
 use super::super::prelude::*;
-use super::{Change, KeyWrite, List, Target, continue_session, session_token};
+use super::{Change, KeyWrite, LIST_BYTES_MAX, List, Target, continue_session, session_token};
 use crate::member::session::seal_of_shown;
 use crate::member::weak::WeakTicket;
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use synod_keyspaces::weak::WeakError;
 use synod_keyspaces::weak::host::{WeakRequest, WeakResponse};
 use synod_keyspaces::{Keyspace, Limit, Model};
 use synod_protocols::Wire;
+use synod_protocols::weak::store::Store;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content, KeyspaceId, Kind, Name, Refusal, Write};
 
@@ -80,11 +81,7 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
     // The first barrier waits for the session, and the second one's token covers everything that is listed.
     ask(cx, &target.space, session.barrier())?.then(move |cx, caught_up| {
         caught_up?;
-        let page = page(
-            &list,
-            target.level,
-            objects(cx, &target.space, &list.prefix, after.as_ref(), list.limit + 1)?,
-        );
+        let page = page(&list, target.level, store(cx, &target.space)?, after.as_ref());
         ask(cx, &target.space, session.barrier())?
             .map(move |cx, covered| Ok(KeyPage { session: session.next(cx, covered?.token), ..page }))
     })
@@ -120,19 +117,14 @@ pub(super) fn write(cx: &mut Context<'_, '_>, target: Target, writes: &[KeyWrite
 
 /// True if this member sees any keys in the keyspace. Fails if its replica is not complete.
 pub(in super::super) fn holds_keys(cx: &Context<'_, '_>, space: &Keyspace) -> Result<bool, WeakError> {
-    Ok(!objects(cx, space, b"", None, 1)?.is_empty())
+    Ok(store(cx, space)?.shown(b"", None).next().is_some())
 }
 
-/// Lists objects without a session.
-fn objects(
-    cx: &Context<'_, '_>,
-    space: &Keyspace,
-    prefix: &[u8],
-    after: Option<&Name>,
-    max: usize,
-) -> Result<Vec<(Name, Content)>, WeakError> {
-    let replica = cx.services.weak.host().replica(space.id).ok_or(WeakError::NotHere)?;
-    replica.list(prefix, after, max).map_err(WeakError::Refused)
+/// Returns the objects, for a read without a session.
+fn store<'a>(cx: &'a Context<'_, '_>, space: &Keyspace) -> Result<&'a Store, WeakError> {
+    let replica = cx.services.weak.host().replica(space.id).ok_or(WeakError::NotHere)?.state();
+    replica.may_read().map_err(WeakError::Refused)?;
+    Ok(replica.store())
 }
 
 fn ask(
@@ -146,9 +138,19 @@ fn ask(
     }
 }
 
-fn page(list: &List, level: Model, mut objects: Vec<(Name, Content)>) -> KeyPage {
-    objects.retain(|(name, _)| list.kind.is_none_or(|kind| kind == name.kind));
-    let more = list.truncate(&mut objects, |(name, content)| name.key.len() + size(content));
+fn page(list: &List, level: Model, store: &Store, after: Option<&Name>) -> KeyPage {
+    let is_listed = |name: &&Name| list.kind.is_none_or(|kind| kind == name.kind);
+    let mut names = store.shown(&list.prefix, after).take_while(is_listed).peekable();
+    // An object may be large, so none is read once the page is full.
+    let mut objects = Vec::new();
+    let mut bytes = 0;
+    while let Some(name) = names.next_if(|_| objects.len() < list.limit && bytes <= LIST_BYTES_MAX) {
+        let content = store.read(name);
+        bytes += name.key.len() + size(&content);
+        objects.push((name.clone(), content));
+    }
+    let is_cut = list.truncate(&mut objects, |(name, content)| name.key.len() + size(content));
+    let more = is_cut || names.peek().is_some();
     KeyPage {
         more,
         next: objects.last().filter(|_| more).map(|(last, _)| to_text(&last.to_bytes())),
@@ -231,7 +233,9 @@ fn refusal(why: Refusal) -> ApiError {
         Refusal::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
         Refusal::Busy => (StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy),
         Refusal::Full => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull),
-        Refusal::OverQuota { .. } => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::KeyspaceFull),
+        Refusal::OverQuota { .. } | Refusal::NoRoom => {
+            (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::KeyspaceFull)
+        }
         Refusal::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Behind),
         Refusal::Joining => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Joining),
         Refusal::Damaged => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Damaged),
@@ -250,6 +254,7 @@ fn limit_of(why: &Refusal) -> Option<&'static str> {
         Refusal::Busy => Some(Limit::Requests.name()),
         Refusal::Full => Some(crate::member::Limit::DiskReserve.name()),
         Refusal::OverQuota { .. } => Some(Limit::WeakQuota.name()),
+        Refusal::NoRoom => Some(crate::member::Limit::Memory.name()),
         _ => None,
     }
 }
