@@ -3,6 +3,12 @@
 //! The work of a request may grow with what it returns or changes, but only logarithmically with everything
 //! else. And no read makes the member's thread wait for the disk. `docs/reference/costs.md` lists the
 //! exceptions.
+//!
+//! The tests here count the engine's pairs and the allocations. [`super::instructions`] counts all work of the
+//! same paths, but takes longer.
+
+mod accounts;
+mod weak;
 
 use super::client::Client;
 use super::client::etcd::{put, range, txn, watcher};
@@ -19,8 +25,10 @@ use synod_etcd::proto::etcdserverpb::request_op::Request::{RequestDeleteRange, R
 use synod_etcd::proto::etcdserverpb::{self as pb, request_op};
 use synod_protocols::Rng;
 use synod_replica::map::AnyMap;
-use synod_zookeeper::protocol::{ANY_VERSION, Create, Request};
+use synod_zookeeper::protocol::{ANY_VERSION, Create, CreateForm, Request};
 
+/// Name of the variable that selects the cases whose "model, dimension" contains its value.
+pub(super) const FILTER: &str = "SYNOD_COSTS";
 /// Size of a dimension in the small state. In the large one it is a hundred times as much.
 const FEW: usize = 20;
 /// Counts that are too small to compare, such as the entries of one block.
@@ -31,8 +39,12 @@ type Dimension = (&'static str, fn(&Client, usize) -> Box<dyn Any>);
 /// Makes requests whose results are the same in every state.
 type Path = (&'static str, fn(&Client));
 
-struct Model {
-    name: &'static str,
+/// The background work of a second without requests.
+const IDLE: Path = ("idle second", |client| client.pass(Duration::from_secs(1)));
+
+pub(super) struct Model {
+    pub(super) name: &'static str,
+    start: fn(StateOptions) -> Client,
     /// Creates what the paths need. Each model has a key `a`, three keys below `l`, and a queue `q`.
     prepare: fn(&Client),
     dimensions: &'static [Dimension],
@@ -47,25 +59,46 @@ struct Cost {
     allocations: u64,
 }
 
+/// The models whose data is in the state engine.
 const MODELS: [Model; 5] = [ETCD, ZOOKEEPER, CONSUL, KEYSPACES, LOCKS];
+
+pub(super) fn all_models() -> impl Iterator<Item = Model> {
+    MODELS.into_iter().chain([accounts::ACCOUNTS, weak::CAUSAL, weak::EVENTUAL])
+}
+
+impl Model {
+    /// Returns the dimensions that [`FILTER`] selects.
+    pub(super) fn dimensions(&self) -> impl Iterator<Item = &'static str> {
+        let filter = std::env::var(FILTER).unwrap_or_default();
+        let names = self.dimensions.iter().map(|(name, _)| *name);
+        names.filter(move |name| format!("{}, {name}", self.name).contains(&filter))
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.reads.iter().chain(self.writes)
+    }
+
+    /// Returns the clients of two states that differ in a dimension, each with what keeps it that large.
+    pub(super) fn small_and_large(&self, dimension: &str) -> [(Client, Box<dyn Any>); 2] {
+        let (_, grow) = self.dimensions.iter().find(|(name, _)| *name == dimension).expect("it has that one");
+        [FEW, 100 * FEW].map(|size| {
+            let client = (self.start)(StateOptions::default());
+            (self.prepare)(&client);
+            let kept = grow(&client, size);
+            store_all(&client);
+            (client, kept)
+        })
+    }
+}
 
 #[test]
 fn a_hundred_times_as_much_of_anything_else_at_most_doubles_the_cost_of_a_request() {
     let mut excesses = Vec::new();
-    for model in MODELS {
-        for (dimension, grow) in model.dimensions {
-            let [small, large] = [FEW, 100 * FEW].map(|size| {
-                let client = start(StateOptions::default());
-                (model.prepare)(&client);
-                let _kept = grow(&client, size);
-                store_all(&client);
-                Vec::from_iter(
-                    model.reads.iter().chain(model.writes).map(|(_, path)| cost_of(&client, *path)),
-                )
-            });
-            for ((path, _), (small, large)) in
-                model.reads.iter().chain(model.writes).zip(small.iter().zip(large))
-            {
+    for model in all_models() {
+        for dimension in model.dimensions() {
+            let states = model.small_and_large(dimension);
+            for (path, use_it) in model.paths() {
+                let [small, large] = states.each_ref().map(|(client, _)| cost_of(client, *use_it));
                 if large.pairs > 2 * small.pairs + SLACK.pairs
                     || large.allocations > 2 * small.allocations + SLACK.allocations
                 {
@@ -82,7 +115,7 @@ fn no_read_makes_the_member_wait_for_the_disk() {
     for model in MODELS {
         let mut disk_reads = 0;
         for (path, read) in model.reads {
-            let client = start(StateOptions { cache_bytes: 0, ..StateOptions::default() });
+            let client = on_engine(StateOptions { cache_bytes: 0, ..StateOptions::default() });
             (model.prepare)(&client);
             store_all(&client);
             let files = Arc::clone(&client.host().files);
@@ -99,7 +132,7 @@ fn no_read_makes_the_member_wait_for_the_disk() {
 #[test]
 fn neither_does_a_read_of_hundreds_of_scattered_keys() {
     for (name, prepare, read) in SCATTERED {
-        let client = start(StateOptions { cache_bytes: 0, ..StateOptions::default() });
+        let client = on_engine(StateOptions { cache_bytes: 0, ..StateOptions::default() });
         prepare(&client);
         store_all(&client);
         let files = Arc::clone(&client.host().files);
@@ -111,7 +144,7 @@ fn neither_does_a_read_of_hundreds_of_scattered_keys() {
     }
 }
 
-fn start(options: StateOptions) -> Client {
+fn on_engine(options: StateOptions) -> Client {
     let files = Arc::new(SimFiles::default());
     let scheduler = Arc::new(SimScheduler::new(Rng::new(1), Duration::ZERO));
     let map = FileMap::open(files.clone(), scheduler, KEY_PREFIXES, options, 1).expect("the files are empty");
@@ -120,13 +153,14 @@ fn start(options: StateOptions) -> Client {
     Client::of(host)
 }
 
-fn with_engine<T>(client: &Client, use_it: impl FnOnce(&mut FileMap) -> T) -> T {
+/// Returns `None` if the state is in memory.
+fn with_engine<T>(client: &Client, use_it: impl FnOnce(&mut FileMap) -> T) -> Option<T> {
     let mut map = client.host().cluster.replica(0).machine().map().clone();
-    use_it(map.engine_mut().downcast_mut().expect("the state is in files"))
+    map.engine_mut().downcast_mut().map(use_it)
 }
 
 fn store_all(client: &Client) {
-    with_engine(client, FileMap::store_all).expect("the disk does not fail");
+    with_engine(client, FileMap::store_all).transpose().expect("the disk does not fail");
 }
 
 /// Returns the cost of the third use of a path, because that of deleted keys may be amortised. The first use
@@ -134,9 +168,10 @@ fn store_all(client: &Client) {
 fn cost_of(client: &Client, path: fn(&Client)) -> Cost {
     path(client);
     path(client);
-    let before = with_engine(client, |map| map.work_done());
+    let pairs = || with_engine(client, |map| map.work_done().pairs).unwrap_or(0);
+    let before = pairs();
     let allocations = allocation_counter::measure(|| path(client)).count_total;
-    Cost { pairs: with_engine(client, |map| map.work_done()).pairs - before.pairs, allocations }
+    Cost { pairs: pairs() - before, allocations }
 }
 
 fn repeat(count: usize, step: impl FnMut(usize)) -> Box<dyn Any> {
@@ -235,6 +270,7 @@ const KEYS: [&str; 5] = ["a", "l/1", "l/2", "l/3", "q/last"];
 
 const ETCD: Model = Model {
     name: "etcd",
+    start: on_engine,
     prepare: |client| {
         KEYS.iter().for_each(|key| client.put(key, &"v".repeat(200)).expect("it succeeds"));
         client.send("Lease/LeaseGrant", &pb::LeaseGrantRequest { id: 7, ttl: 600 }).expect("it succeeds");
@@ -260,6 +296,19 @@ const ETCD: Model = Model {
                 });
             }
             Box::new(stream)
+        }),
+        ("watch streams", |client, count| {
+            Box::new(Vec::from_iter((0..count).map(|i| {
+                let stream = client.on_host(&format!("10.0.{}.{}", i / 200, i % 200)).open_watch();
+                stream.create(watcher("idle"));
+                stream
+            })))
+        }),
+        ("keys of another lease", |client, count| {
+            let lease = client.grant(600);
+            repeat(count, |i| {
+                execute(client, [RequestPut(pb::PutRequest { lease, ..put(&format!("k{i}"), "") })])
+            })
         }),
         ("leases", |client, count| {
             repeat(count, |i| {
@@ -307,6 +356,7 @@ const ETCD: Model = Model {
             execute(client, [RequestPut(pb::PutRequest { lease: id, ..put("b", "") })]);
             client.send("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id }).expect("it succeeds");
         }),
+        IDLE,
     ],
 };
 
@@ -325,6 +375,7 @@ fn list(client: &Client, request: pb::RangeRequest) -> usize {
 
 const ZOOKEEPER: Model = Model {
     name: "ZooKeeper",
+    start: on_engine,
     prepare: |client| {
         _ = in_session(client, ["l", "q"].iter().chain(&KEYS).map(|path| create(path, Create::PERSISTENT)))
     },
@@ -346,6 +397,14 @@ const ZOOKEEPER: Model = Model {
             in_session(client, (0..count).map(|i| create(&format!("k{i}"), Create::EPHEMERAL)))
         }),
         ("sessions", |client, count| repeat(count, |_| drop(client.zookeeper()))),
+        ("connections", |client, count| Box::new(Vec::from_iter((0..count).map(|_| client.zookeeper())))),
+        ("containers", |client, count| {
+            let node = |i| Create::new(&format!("/k{i}"), "".into(), Create::CONTAINER);
+            in_session(
+                client,
+                (0..count).map(|i| Request::Create(Create { form: CreateForm::Container, ..node(i) })),
+            )
+        }),
     ],
     reads: &[
         ("data", |client| _ = in_session(client, [Request::GetData { path: "/a".into(), watch: true }])),
@@ -356,6 +415,10 @@ const ZOOKEEPER: Model = Model {
     writes: &[
         ("queue", |client| _ = in_session(client, [create("q/new", Create::PERSISTENT), delete("q/new")])),
         ("session", |client| _ = in_session(client, [create("l/own", Create::EPHEMERAL), Request::Close])),
+        ("child of the root", |client| {
+            _ = in_session(client, [create("b", Create::PERSISTENT), delete("b")])
+        }),
+        IDLE,
     ],
 };
 
@@ -379,6 +442,7 @@ fn children(path: &str) -> Request {
 
 const CONSUL: Model = Model {
     name: "Consul",
+    start: on_engine,
     prepare: |client| {
         KEYS.iter().for_each(|key| consul(client, &format!("PUT /v1/kv/{key}"), json!(1)));
         register(client, "n1", "web");
@@ -403,6 +467,23 @@ const CONSUL: Model = Model {
         ("other services", |client, count| {
             repeat(count, |i| register(client, &format!("m{i}"), &format!("s{i}")))
         }),
+        ("other services of the node", |client, count| {
+            repeat(count, |i| register(client, "n1", &format!("s{i}")))
+        }),
+        ("instances of the registered service", |client, count| {
+            repeat(count, |i| register(client, &format!("m{i}"), "db"))
+        }),
+        ("checks", |client, count| {
+            repeat(count, |i| {
+                let check = json!({"Name": "up", "Status": "passing"});
+                let body = json!({"Node": format!("m{i}"), "Address": "::1", "Check": check});
+                consul(client, "PUT /v1/catalog/register", body);
+            })
+        }),
+        ("held locks", |client, count| {
+            let session = create_session(client);
+            repeat(count, |i| consul(client, &format!("PUT /v1/kv/k{i}?acquire={session}"), json!(1)))
+        }),
     ],
     reads: &[
         ("get", |client| consul(client, "GET /v1/kv/a", Value::Null)),
@@ -420,15 +501,27 @@ const CONSUL: Model = Model {
             consul(client, "DELETE /v1/kv/d/?recurse", Value::Null);
         }),
         ("registration", |client| {
-            register(client, "n2", "web");
+            register(client, "n2", "db");
             consul(client, "PUT /v1/catalog/deregister", json!({"Node": "n2"}));
         }),
+        ("session with a lock", |client| {
+            let session = create_session(client);
+            consul(client, &format!("PUT /v1/kv/b?acquire={session}"), json!(1));
+            consul(client, &format!("PUT /v1/session/destroy/{session}"), Value::Null);
+        }),
+        IDLE,
     ],
 };
 
 fn consul(client: &Client, line: &str, body: Value) {
     let reply = client.consul(line, if body.is_null() { String::new() } else { body.to_string() });
     assert!(reply.as_ref().is_ok_and(|reply| reply.status == 200), "{line}: {reply:?}");
+}
+
+fn create_session(client: &Client) -> String {
+    let reply = client.consul("PUT /v1/session/create", r#"{"Checks": [], "LockDelay": "0s"}"#);
+    let session: Value = serde_json::from_slice(&reply.expect("a reply").body).expect("a session");
+    session["ID"].as_str().expect("an id").to_owned()
 }
 
 fn register(client: &Client, node: &str, service: &str) {
@@ -438,6 +531,7 @@ fn register(client: &Client, node: &str, service: &str) {
 
 const KEYSPACES: Model = Model {
     name: "keyspaces",
+    start: on_engine,
     prepare: |client| {
         client.create("s", "linearizable");
         KEYS.iter().for_each(|key| _ = write(client, key));
@@ -451,6 +545,8 @@ const KEYSPACES: Model = Model {
                 http(client, &format!("DELETE /v1/keyspaces/s/keys/q%2F{i}"), "");
             })
         }),
+        ("finished transactions", |client, count| repeat(count, |_| transact(client))),
+        ("finished sagas", |client, count| repeat(count, |_| run_saga(client))),
     ],
     reads: &[
         ("get", |client| _ = http(client, "GET /v1/keyspaces/s/keys/a", "")),
@@ -465,8 +561,22 @@ const KEYSPACES: Model = Model {
             write(client, "q/last");
             http(client, &format!("GET /v1/keyspaces/s/keys?prefix=q/&limit=1&at={version}"), "");
         }),
+        ("transaction", transact),
+        ("saga", run_saga),
+        IDLE,
     ],
 };
+
+fn transact(client: &Client) {
+    let branch = json!({"participant": "s", "work": [{"put": {"key": "b", "value": "v"}}]});
+    http(client, "POST /v1/transactions", &json!({"branches": [branch]}).to_string());
+}
+
+fn run_saga(client: &Client) {
+    let ops = json!({"ops": [{"put": {"key": "b", "value": "v"}}]});
+    let step = json!({"name": "put", "service": "s", "action": ops, "compensation": ops});
+    http(client, "POST /v1/sagas", &json!({"name": "put", "steps": [step]}).to_string());
+}
 
 /// Changes a key of the keyspace, and returns the new version.
 fn write(client: &Client, key: &str) -> String {
@@ -482,16 +592,18 @@ fn http(client: &Client, line: &str, body: &str) -> Value {
 
 const LOCKS: Model = Model {
     name: "locks",
+    start: on_engine,
     prepare: |client| _ = claim(client, "a"),
     dimensions: &[
         ("other locks", |client, count| repeat(count, |i| _ = claim(client, &format!("k{i}")))),
+        ("waiters for another lock", |client, count| repeat(count, |_| _ = claim(client, "k"))),
         ("released claims", |client, count| repeat(count, |_| claim_and_release(client))),
     ],
     reads: &[
         ("holder", |client| _ = http(client, "GET /v1/locks/a", "")),
         ("first of the list", |client| _ = http(client, "GET /v1/locks?limit=1", "")),
     ],
-    writes: &[("claim and release", claim_and_release)],
+    writes: &[("claim and release", claim_and_release), IDLE],
 };
 
 fn claim(client: &Client, lock: &str) -> Value {

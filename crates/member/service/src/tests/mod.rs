@@ -8,10 +8,12 @@
 mod applications;
 mod client;
 mod cluster;
+mod consul_trees;
 mod costs;
 mod elections;
 mod forwarding;
 mod host;
+mod instructions;
 mod keyspaces;
 mod leases;
 mod limits;
@@ -25,6 +27,8 @@ mod sagas;
 mod sessions;
 mod space;
 mod versions;
+mod weak_files;
+mod weak_memory;
 
 use crate::ModelMachine;
 use crate::alarms::Alarms;
