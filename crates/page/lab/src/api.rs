@@ -84,7 +84,7 @@ impl Api {
             ("POST", "/api/paused-holder") => parsed(body, "run")
                 .map(|PausedHolder { fenced }| Answer::json(&paused_holder::record(fenced))),
             ("POST", "/api/history") => {
-                verdicts::judged_text(body, self.clock).map(|view| Answer::json(&view))
+                verdicts::judged_file(body, self.clock).map(|view| Answer::json(&view))
             }
             ("POST", "/api/history/run") => self.run_history(body),
             ("POST", "/api/history/contradiction") => self.contradiction(body),

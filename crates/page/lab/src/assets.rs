@@ -104,6 +104,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "matrix/matrix.json" JSON;
     "page/early.js" SCRIPT;
     "page/keys.js" SCRIPT;
+    "page/links.js" SCRIPT;
     "page/state.js" SCRIPT;
     "page/time.js" SCRIPT;
     "page/views.js" SCRIPT;
@@ -138,6 +139,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "transfer/transfer.css" CSS;
     "transfer/transfer.js" SCRIPT;
     "verdicts/form.js" SCRIPT;
+    "verdicts/link.js" SCRIPT;
     "verdicts/verdicts.js" SCRIPT;
 };
 

@@ -3,14 +3,15 @@
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::io::{Cursor, ErrorKind, Read};
 use std::time::Duration;
 use synod_check::answer::Answer;
 use synod_check::history::{History, Moment, Nanos, Operation, Outcome};
 use synod_check::judge::{Consistency, Judgement, judge};
 use synod_check::linearizable::Limits;
-use synod_check::{ReadLimits, import, report};
+use synod_check::{ReadLimits, import, report, unpacked};
 
-/// Maximum size of an uploaded history in bytes.
+/// Maximum size of an uploaded history in bytes, before and after decompression. A larger one is refused.
 pub const HISTORY_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of operations drawn. For a longer history, only the operations of contradictions and their
@@ -21,6 +22,8 @@ pub const OPERATIONS_DRAWN_MAX: usize = 240;
 const BESIDE: usize = 12;
 /// Maximum number of notes (faults) drawn.
 const NOTES_MAX: usize = 200;
+/// Largest whole number up to which JavaScript's numbers are exact.
+const EXACT_MAX: u64 = 1 << 53;
 /// Time limit for checking all models of a history. Models not decided by then are unknown.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,6 +32,32 @@ pub type Clock = fn() -> Duration;
 
 /// Status and message of a request that was refused.
 pub(crate) type Refused = (StatusCode, String);
+
+/// Checks a file, which may be compressed.
+///
+/// # Errors
+/// A message for the page if the file is too large or damaged, or as [`judged_text`].
+pub(crate) fn judged_file(file: &[u8], clock: Clock) -> Result<Value, Refused> {
+    let too_large = || {
+        let limit = HISTORY_BYTES_MAX >> 20;
+        let why = format!(
+            "the history is larger than {limit} MiB, the limit of this page. Check it in a terminal with \
+             `synod check FILE`"
+        );
+        (StatusCode::PAYLOAD_TOO_LARGE, why)
+    };
+    if file.len() > HISTORY_BYTES_MAX {
+        return Err(too_large());
+    }
+
+    let mut text = Vec::new();
+    let content = unpacked(Box::new(Cursor::new(file.to_vec())), HISTORY_BYTES_MAX as u64);
+    match content.and_then(|mut content| content.read_to_end(&mut text)) {
+        Ok(_) => judged_text(&text, clock),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(too_large()),
+        Err(error) => Err((StatusCode::BAD_REQUEST, format!("the compressed data is damaged ({error})"))),
+    }
+}
 
 /// Parses a history in any supported format and checks it.
 ///
@@ -173,7 +202,8 @@ fn drawn(history: &History, judgement: &Judgement) -> Vec<usize> {
 /// Position of each event on the time axis.
 ///
 /// It is the event's time, increased by a nanosecond where events share one, because their order is
-/// authoritative. If the history has no times, it is the event's number.
+/// authoritative. If the history has no times, it is the event's number. Times that the page could not tell
+/// apart, such as nanoseconds since 1970, count from the first event.
 struct Places {
     at: Vec<u64>,
     timed: bool,
@@ -189,12 +219,14 @@ impl Places {
         let timed = moments.iter().all(|moment| moment.time.is_some());
         let size = moments.last().map_or(0, |moment| moment.order as usize + 1);
         let mut at = vec![0; size];
+        let times = || moments.iter().filter_map(|moment| moment.time).map(|Nanos(time)| time);
+        let origin = times().min().filter(|_| times().any(|time| time > EXACT_MAX / 2)).unwrap_or(0);
         let mut next = 0;
-        for moment in moments {
-            let wanted = if timed { moment.time.map_or(0, |time| time.0) } else { moment.order };
+        for moment in &moments {
+            let wanted = if timed { moment.time.map_or(0, |time| time.0 - origin) } else { moment.order };
             let place = wanted.max(next);
             at[moment.order as usize] = place;
-            next = place + 1;
+            next = place.saturating_add(1);
         }
         Places { at, timed }
     }
@@ -257,6 +289,17 @@ mod tests {
         let view = judged_text(text.as_bytes(), still).expect("a history");
         assert_eq!(view["operations"][0]["end"], 10);
         assert_eq!(view["operations"][1]["start"], 11);
+    }
+
+    #[test]
+    fn nanoseconds_since_1970_count_from_the_first_event() {
+        let text =
+            STALE.replace("\"time\":0", "\"time\":00").replace("\"time\":", "\"time\":17000000000000000");
+        let view = judged_text(text.as_bytes(), still).expect("a history");
+        assert_eq!(
+            (&view["operations"][0]["end"], &view["operations"][1]["start"]),
+            (&json!(10), &json!(20))
+        );
     }
 
     #[test]

@@ -22,6 +22,7 @@ import { Cluster } from './drawings/cluster.js';
 import { Logs } from './drawings/logs.js';
 import { SpaceTime } from './drawings/spacetime.js';
 import { onKey } from './page/keys.js';
+import { examples, followAddress } from './page/links.js';
 import { carried, forkable, lab, state } from './page/state.js';
 import {
   jump,
@@ -35,7 +36,7 @@ import {
   step,
   toEnd,
 } from './page/time.js';
-import { TIMELESS, enter, openTimeless } from './page/views.js';
+import { TIMELESS, enter, openTimeless, verdicts } from './page/views.js';
 import { byId, put } from './shell/dom.js';
 import { showHelp } from './shell/help.js';
 import { closeMenu, showMenu } from './shell/menu.js';
@@ -303,6 +304,7 @@ async function load(text, { t, push = false, keep = false, expect = null, fault 
     if (ticket !== state.loading || run.signal.aborted) return false;
     const { script: whole, hash } = trace.header,
       address = simAddress({ script: whole, hash, version: FORMAT, t: at, fault });
+    if (text === DEFAULT_SCRIPT) examples.add(whole);
     if (push) pushAddress(address);
     else replaceAddress(address);
     state.warning =
@@ -353,6 +355,7 @@ async function loadCompare(text, { protocols, t, push = false }) {
       at = t ?? Math.max(0, first - PRELUDE_NS),
       fresh = state.place !== 'compare' || !compare.lockstep;
     enter('compare', lockstep);
+    if (text === LOCKSTEP_SCRIPT) examples.add(text);
     const address = compareAddress({ script: text, protocols: lockstep.runs.map((run) => run.id), t: at });
     if (push) pushAddress(address);
     else replaceAddress(address);
@@ -433,7 +436,9 @@ function firstMoment(trace) {
 const DAMAGED =
   'This link is damaged: it names no run that can be read. The page shows its first example instead.';
 
-async function navigate() {
+/** @param {string} [place] shows the address's run in this view, so that undo never leaves the view */
+async function navigate(place) {
+  waiting.stop();
   keepAddress();
   closeMenu(false);
   if (openTimeless()) {
@@ -441,7 +446,7 @@ async function navigate() {
     return;
   }
   const address = readAddress(location.hash);
-  if (address.place === 'compare') {
+  if ((place ?? address.place) === 'compare') {
     const first = address.script === null;
     if (
       (await loadCompare(address.script ?? LOCKSTEP_SCRIPT, {
@@ -519,9 +524,12 @@ function tabs() {
 
 async function copyLink() {
   settleNow();
+  const refusal = state.place === 'verdicts' && (await verdicts.whyNoLink());
+  if (refusal) return toast(refusal);
   try {
     await navigator.clipboard.writeText(location.href);
-    toast('The link is copied. It opens this run at this moment.');
+    const what = TIMELESS.includes(state.place) ? 'what you see here' : 'this run at this moment';
+    toast(`The link is copied. It opens ${what}.`);
   } catch {
     toast('The browser does not allow copying. Copy the address from the address bar instead.');
   }
@@ -549,9 +557,13 @@ async function open() {
   tabs();
   byId('undo').addEventListener('click', undo);
   byId('redo').addEventListener('click', redo);
-  onPast(() => {
-    put(byId('undo'), { 'aria-disabled': String(!canUndo()) });
-    put(byId('redo'), { 'aria-disabled': String(!canRedo()) });
+  onPast({
+    changed: () => {
+      put(byId('undo'), { 'aria-disabled': String(!canUndo()) });
+      put(byId('redo'), { 'aria-disabled': String(!canRedo()) });
+      followAddress();
+    },
+    undone: () => navigate(state.place),
   });
   byId('copy').addEventListener('click', copyLink);
   byId('keys').addEventListener('click', () => showHelp(byId('help')));
@@ -581,7 +593,6 @@ async function open() {
   }
   window.addEventListener('popstate', () => {
     arrive();
-    waiting.stop();
     navigate();
   });
   request('/api/about')

@@ -1,7 +1,6 @@
 //! `synod check`: decides which consistency models a recorded history satisfies.
 
 mod model;
-mod unpack;
 
 pub use model::Model;
 
@@ -23,6 +22,9 @@ use synod_check::model::Program;
 use synod_check::report;
 use synod_check::{BYTES_MAX, Error, ReadLimits, import, picture};
 use synod_server::parse_duration;
+
+/// Maximum size of a decompressed history in bytes: 64 GiB. A larger one is refused.
+const UNPACKED_BYTES_MAX: u64 = 64 << 30;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -220,7 +222,7 @@ fn read_and_judge(
 ) -> Result<(), String> {
     // Ignore send errors: the receiver has stopped waiting.
     let send = |progress| drop(results.send(progress));
-    let input = unpack::unpacked(open(file)?, unpack::UNPACKED_BYTES_MAX);
+    let input = synod_check::unpacked(open(file)?, UNPACKED_BYTES_MAX);
     let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
     let limits = ReadLimits { bytes_max: judging.memory_max, ..ReadLimits::default() };
     let read = if subject.program.is_some() { import::verbatim } else { import::any };

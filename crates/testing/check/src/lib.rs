@@ -30,12 +30,14 @@ mod delivery;
 mod parallel;
 mod search;
 mod transactions;
+mod unpack;
 
 use std::fmt;
 
 pub use history::format::{BYTES_MAX, HistoryWriter, InvocationMetadata, ReadLimits};
 pub use report::picture;
 pub use search::linearizable;
+pub use unpack::unpacked;
 
 /// An error in the input, or while reading or writing it.
 #[derive(Debug)]

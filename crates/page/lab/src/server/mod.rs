@@ -140,7 +140,8 @@ fn router(shared: Arc<Shared>) -> Router {
         .route("/api/{*name}", any(ask))
         .route("/api/run", any(run))
         .route("/api/run/progress", post(progress))
-        .route("/api/history", any(ask).layer(DefaultBodyLimit::max(HISTORY_BYTES_MAX)))
+        // The page sends one byte too many of a larger file, and the API explains the limit.
+        .route("/api/history", any(ask).layer(DefaultBodyLimit::max(HISTORY_BYTES_MAX + 1)))
         .route("/api/history/live", get(live_history))
         .route("/api/history/live/keyspaces", get(live_keyspaces))
         .route("/api/live", get(live))

@@ -6,6 +6,7 @@ mod support;
 mod essay;
 mod figures;
 mod flp;
+mod links;
 mod page;
 mod pages;
 mod play;

@@ -17,7 +17,7 @@ const EXAMPLES: [(&str, &str); 8] = [
     ("converge", "linearizable: no, sequential: yes, causal: yes, eventual: yes"),
 ];
 
-fn judged(page: &mut Page, levels: &str) {
+pub(crate) fn judged(page: &mut Page, levels: &str) {
     page.wait_for(levels, &format!("document.getElementById('verdicts').dataset.judged === '{levels}'"));
 }
 
@@ -67,7 +67,7 @@ fn a_write_whose_end_is_dragged_over_the_stale_read_makes_it_linearizable() {
         3,
         "the order that was found"
     );
-    // The address contains the changed history.
+    page.wait_for("the changed history in the address", "location.hash.includes('&z=')");
     page.reload();
     judged(&mut page, "linearizable: yes, sequential: yes, causal: yes, eventual: yes");
     page.assert_clean();

@@ -13,11 +13,18 @@ import { pack, unpack } from './script.js';
  * Held
  */
 
-/** Maximum length of a history in an address. A longer one has no address. */
-export const ADDRESS_CHARS_MAX = 12_000;
-
 /** Unit of time in the examples, in nanoseconds. */
 export const SECOND = 1e9;
+
+/**
+ * A reviver for `JSON.parse` that keeps a number as it is written if JavaScript would change it, such as
+ * 9007199254740993. `JSON.stringify` writes it back unchanged.
+ * @param {string} _ @param {unknown} value @param {{source?:string}} [context]
+ */
+export function exactly(_, value, { source } = {}) {
+  const isChanged = typeof value === 'number' && String(value) !== source;
+  return isChanged ? /** @type {any} */ (JSON).rawJSON(source) : value;
+}
 
 /** Writes a history in the checker's own format. @param {Held} held */
 export function toLines(held) {
@@ -82,7 +89,7 @@ export function heard(o) {
   return `→ ${typeof o.answer === 'string' ? o.answer : JSON.stringify(o.answer)}`;
 }
 
-/** Encodes a history for an address; null if it is too long. @param {Held} held */
+/** Encodes an example for an address, readably. It has no sessions, nodes or notes. @param {Held} held */
 export function toAddress(held) {
   const rows = held.operations.map((o) => [
     o.client,
@@ -100,14 +107,13 @@ export function toAddress(held) {
   ]);
   const { object, initial = null, more = {} } = held.header;
   // Chat programs encode `+`, which here could not be told apart from a plus sign in a value.
-  const text = pack(JSON.stringify([object, initial, more, rows])).replaceAll('+', '%20');
-  return text.length <= ADDRESS_CHARS_MAX ? text : null;
+  return pack(JSON.stringify([object, initial, more, rows])).replaceAll('+', '%20');
 }
 
 /** Decodes a history from an address; null if it is damaged. @param {string} text @returns {Held|null} */
 export function fromAddress(text) {
   try {
-    const [object, initial, more, rows] = JSON.parse(unpack(text) ?? '');
+    const [object, initial, more, rows] = JSON.parse(unpack(text) ?? '', exactly);
     return {
       header: { object, initial, more },
       timed: true,

@@ -49,6 +49,11 @@ export function withLine(script, line) {
 /** True if a script fixes every step, like a counterexample of `synod prove`. @param {string} [script] */
 export const isSchedule = (script = '') => /^schedule /m.test(script);
 
+/** True if all four protocols can run a script. @param {string} script */
+export function isComparable(script) {
+  return !isSchedule(script) && !/^protocol (single-paxos|eventual)\b/m.test(script);
+}
+
 /** Returns the script with another protocol. @param {string} script @param {string} protocol */
 export function withProtocol(script, protocol) {
   const line = `protocol ${protocol}`;

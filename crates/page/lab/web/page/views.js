@@ -21,7 +21,7 @@ export const TIMELESS = ['essay', 'alone', 'playground', 'verdicts', 'transfer',
 const callbacks = { showError: toast, announce, tip };
 const essay = new Essay(byId('essay'));
 const transfer = new Transfer(byId('transfer'), callbacks);
-const verdicts = new Verdicts(byId('verdicts'), callbacks);
+export const verdicts = new Verdicts(byId('verdicts'), callbacks);
 const playground = byId('playground');
 /** The landing view, a challenge or the live cluster. @type {import('../play/challenges.js').Picture|null} */
 let playing = null;

@@ -1,6 +1,7 @@
 // @ts-check
 /** Fields that change an operation of a history. */
 
+import { exactly } from '../data/histories.js';
 import { h } from '../shell/dom.js';
 
 /**
@@ -25,6 +26,11 @@ const FIELDS = /** @type {Record<string, string[]>} */ ({
 export function fieldsOf(o, held, done) {
   /** Sets a field of the operation. */
   const set = (/** @type {Partial<Operation>} */ fields) => done((one) => Object.assign(one, fields));
+  // In a history of numbers, the text "3" would be a value that nobody has written.
+  const hasNumbers = held.operations.some(
+    ({ value }) => typeof value !== 'string' && /^-?\d/.test(json(value)),
+  );
+  const parse = (/** @type {string} */ text) => valueOf(text, hasNumbers);
   const key = (/** @type {string} */ name) => `${o.id} ${name}`,
     clients = [...new Set(held.operations.map((one) => one.client))],
     kinds = FIELDS[held.header.object ?? ''] ?? [o.op],
@@ -64,14 +70,14 @@ function json(value) {
 
 /**
  * Parses a text field: empty is null; `true`, `false`, lists and objects are JSON; everything else is text.
- * @param {string} text
+ * @param {string} text @param {boolean} hasNumbers true if numbers are JSON too
  */
-function parse(text) {
+function valueOf(text, hasNumbers) {
   const plain = text.trim();
   if (plain === '') return null;
-  if (!/^(true|false|\[.*|\{.*)$/s.test(plain)) return plain;
+  if (!hasNumbers && !/^(true|false|\[.*|\{.*)$/s.test(plain)) return plain;
   try {
-    return JSON.parse(plain);
+    return JSON.parse(plain, exactly);
   } catch {
     return plain;
   }

@@ -5,11 +5,12 @@ import { Bars } from '../drawings/bars.js';
 import { h, put, update } from '../shell/dom.js';
 import { pushAddress } from '../shell/past.js';
 import { request } from '../data/request.js';
-import { EXAMPLES, called, fromAddress, heard, toAddress, toLines } from '../data/histories.js';
-import { partsOf, readAddress } from '../data/script.js';
+import { EXAMPLES, called, exactly, fromAddress, heard, toLines } from '../data/histories.js';
+import { partsOf, readAddress, unpack } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { sentence } from '../data/words.js';
 import { USUAL_NS, fieldsOf } from './form.js';
+import { addressOf, fileOf } from './link.js';
 
 /**
  * @typedef {import('../data/histories.js').Held} Held
@@ -47,6 +48,10 @@ const SIGN = { yes: '✓', no: '✗', unknown: '?' },
 const CARDS_MAX = 6;
 /** Maximum number of reasons that are listed. */
 const REASONS_MAX = 12;
+/** Bytes of a file that are sent: one more than the checker's limit, so that it can refuse a larger file. */
+const SENT_BYTES_MAX = 2 ** 24 + 1;
+const DAMAGED = 'This link is damaged';
+
 export class Verdicts {
   /**
    * @param {HTMLElement} box
@@ -65,6 +70,8 @@ export class Verdicts {
     /** Description of where the history comes from. */ this.source = '';
     /** @type {typeof EXAMPLES[0]|null} */ this.example = null;
     /** The live keyspace that the page follows. @type {Promised|null} */ this.promise = null;
+    /** The checker's reason for refusing the history, or an edit of it. */ this.refusal = '';
+    /** Resolves when the address has followed the latest change. */ this.remembered = Promise.resolve();
     /** @type {Bars|null} */ this.bars = null;
     /** Address for which the live histories were listed last. */ this.listed = '';
     this.head = h('header', { class: 'page-head' });
@@ -103,23 +110,46 @@ export class Verdicts {
   async open(fragment) {
     const { told } = partsOf(fragment),
       ticket = ++this.asked;
-    this.level = null;
-    this.selected = null;
-    this.promise = null;
-    this.example = null;
+    this.forget();
     const live = told.get('live');
     if (live === '') return this.fromLive(ticket);
     if (live !== undefined) return this.fromKeyspace(decodeURIComponent(live), ticket);
     if (told.has('s')) return this.fromRun(readAddress(fragment), ticket);
-    const text = told.get('d'),
-      carried = text ? fromAddress(text) : null;
-    if (text && !carried)
-      this.callbacks.showError(
-        'This link is damaged: its history cannot be read. The page shows an example instead.',
-      );
-    if (!carried) this.example = EXAMPLES.find((one) => one.id === told.get('e')) ?? EXAMPLES[0];
+    if (told.has('file')) return this.fromLink(unpack(told.get('file') ?? '') ?? '', told.get('z'), ticket);
+
+    const text = told.get('d');
+    if (text === undefined) this.example = EXAMPLES.find((one) => one.id === told.get('e')) ?? EXAMPLES[0];
+    const held = this.example ? structuredClone(this.example.held) : fromAddress(text ?? '');
+    if (held) this.hold(held);
+    else this.refuse(DAMAGED, 'Its history cannot be read.');
+  }
+
+  /** Forgets all that belongs to the history that was shown. */
+  forget() {
+    this.level = null;
+    this.selected = null;
+    this.promise = null;
+    this.example = null;
     this.source = '';
-    this.hold(carried ?? structuredClone(this.example?.held ?? EXAMPLES[0].held));
+    this.refusal = '';
+    this.again = false;
+  }
+
+  /**
+   * Checks the history in a link.
+   * @param {string} name of its file; empty after an edit @param {string|undefined} text
+   * @param {number} ticket
+   */
+  async fromLink(name, text, ticket) {
+    if (text === undefined) {
+      const why = 'It is too long for a link, or it could not be checked. Drop its file here.';
+      return this.refuse(`This link does not contain ${name || 'its history'}`, why);
+    }
+    const file = fileOf(text);
+    const view = file ? await check(file) : new Error('Its history cannot be read');
+    if (ticket !== this.asked) return;
+    if (view instanceof Error) this.refuse(DAMAGED, reasonOf(view));
+    else this.takeFile(name, view);
   }
 
   /**
@@ -128,37 +158,45 @@ export class Verdicts {
    */
   async fromRun({ script, t }, ticket) {
     try {
-      if (script === null)
-        throw new Error(
-          'This link is damaged: its script cannot be read. The page shows an example instead.',
-        );
+      if (script === null) return this.refuse(DAMAGED, 'Its script cannot be read.');
       const { header } = await Trace.run(script),
         body = { run: header.hash, ...(t === null ? {} : { until: Math.round(t) }) },
-        view = await request('/api/history/run', { body });
+        view = await request('/api/history/run', { body, reviver: exactly });
       if (ticket !== this.asked) return;
       const until = t === null ? '' : `, up to ${(t / 1e9).toFixed(2)} s`;
       this.source = `Operations of a simulated run of ${header.protocol}, seed ${header.seed}${until}`;
       this.take(view);
     } catch (error) {
-      if (ticket === this.asked) this.failed(/** @type {Error} */ (error));
+      if (ticket === this.asked) this.refuse('This run cannot be checked', reasonOf(error));
     }
   }
 
-  /** Says why a history cannot be shown, and shows an example. @param {Error} error */
-  failed(error) {
-    this.callbacks.showError(error.message);
-    [this.example] = EXAMPLES;
-    this.source = '';
-    this.hold(structuredClone(this.example.held));
+  /** Says why there is no history, instead of any verdict. @param {string} title @param {string} why */
+  refuse(title, why) {
+    this.clear(title, why);
+    this.refusal = why;
+    update(this.examples, ...EXAMPLES.map((one) => exampleLink(one, false)));
+    update(this.box, this.head, this.below());
+    this.callbacks.announce(`${title}. ${why}`);
+  }
+
+  /** Removes the history and its verdicts. @param {string} title @param {string} text */
+  clear(title, text) {
+    this.forget();
+    this.held = null;
+    this.judged = null;
+    this.bars = null;
+    delete this.box.dataset.judged;
+    this.drawHead(title, text);
   }
 
   /** Follows the three clients of the live cluster. @param {number} ticket */
   async fromLive(ticket) {
     for (;;) {
-      const view = await request('/api/history/live').catch((error) => error);
+      const view = await request('/api/history/live', { reviver: exactly }).catch((error) => error);
       if (ticket !== this.asked || this.box.hidden) return;
       if (view instanceof Error) {
-        this.failed(view);
+        this.refuse('There is no live history', reasonOf(view));
         return;
       }
       const more = view.growing ? '. The clients are still running: inject a fault' : '';
@@ -179,7 +217,7 @@ export class Verdicts {
       reported = '';
     for (;;) {
       const path = `/api/history/live?keyspace=${encodeURIComponent(name)}&seen=${Math.max(0, seen)}`,
-        view = await request(path).catch((error) => error);
+        view = await request(path, { reviver: exactly }).catch((error) => error);
       if (ticket !== this.asked || this.box.hidden) return;
       if (view instanceof Error) {
         if (view.message !== reported) this.callbacks.showError((reported = view.message));
@@ -218,10 +256,7 @@ export class Verdicts {
         href: `ui/#keys?space=${encodeURIComponent(name)}`,
         text: 'Use it in the console',
       });
-    this.promise = null;
-    this.bars = null;
-    delete this.box.dataset.judged;
-    this.drawHead('There are no operations yet', text);
+    this.clear('There are no operations yet', text);
     update(this.box, this.head, this.kept, h('div', { class: 'verb-list' }, link));
     this.listKeyspaces();
   }
@@ -262,27 +297,23 @@ export class Verdicts {
 
   /** Checks a file, in any format that the checker reads. @param {File} file */
   async file(file) {
-    const ticket = ++this.asked,
-      view = await this.check(await file.arrayBuffer());
-    if (!view || ticket !== this.asked) return;
-    this.example = null;
-    this.promise = null;
-    this.level = null;
-    this.selected = null;
-    this.source = `${file.name}, ${view.judgement.operations.toLocaleString('en')} operations`;
-    this.take(view);
-    this.remember();
-    this.callbacks.announce(`${file.name}: ${this.summary()}`);
+    const ticket = ++this.asked;
+    const view = await check(file);
+    if (ticket !== this.asked) return;
+
+    this.forget();
+    if (view instanceof Error) this.refuse(`${file.name} cannot be checked`, reasonOf(view));
+    else this.takeFile(file.name, view);
+    this.remember(view instanceof Error ? null : file, file.name);
+    scrollTo(0, 0);
+    this.box.scrollTo(0, 0);
   }
 
-  /** Sends a history to the checker. @param {string|ArrayBuffer} body @returns {Promise<Judged|null>} */
-  async check(body) {
-    try {
-      return await request('/api/history', { body });
-    } catch (error) {
-      this.callbacks.showError(/** @type {Error} */ (error).message);
-      return null;
-    }
+  /** @param {string} name of the file; may be empty @param {Judged} view */
+  takeFile(name, view) {
+    this.source = name && `${name}, ${view.judgement.operations.toLocaleString('en')} operations`;
+    this.take(view);
+    this.callbacks.announce(`${name} ${this.summary()}`);
   }
 
   /** Shows a history with its verdicts. @param {Judged} view */
@@ -307,13 +338,14 @@ export class Verdicts {
       return;
     }
     this.busy = true;
-    const held = this.held,
-      view = held && (await this.check(toLines(held)));
+    const { held } = this;
+    const view = held && (await check(new Blob([toLines(held)])));
     this.busy = false;
-    if (view && (this.held === held || this.again)) {
+    if (view && this.held === held) {
       const before = this.judged;
-      this.judged = { ...view };
-      if (before) this.flips(before, view);
+      this.refusal = view instanceof Error ? reasonOf(view) : '';
+      this.judged = view instanceof Error ? null : view;
+      if (before && this.judged) this.flips(before, this.judged);
       this.drawVerdicts();
     }
     if (this.again) {
@@ -374,11 +406,22 @@ export class Verdicts {
     });
   }
 
-  /** Puts the history into the address. */
-  remember() {
-    if (!this.held) return;
-    const text = this.held.whole ? toAddress(this.held) : null;
-    pushAddress(text ? `#verdicts&d=${text}` : '#verdicts');
+  /** Puts a history into the address, by default the edited one. @param {Blob|null} [file] */
+  remember(file = this.held && new Blob([toLines(this.held)]), name = '') {
+    const { asked } = this;
+    this.remembered = this.remembered.then(async () => {
+      const address = await addressOf(file, name);
+      if (asked === this.asked && !this.box.hidden) pushAddress(address);
+    });
+  }
+
+  /** Explains why the address would not show what the page shows. Empty if it would. */
+  async whyNoLink() {
+    await this.remembered;
+    const { told } = partsOf(location.hash);
+    if (!this.held && this.refusal) return 'There is no history to link to.';
+    if (!told.has('file') || told.has('z')) return '';
+    return 'This history is too long for a link. Send its file instead.';
   }
 
   /** @param {number|null} id */
@@ -402,7 +445,7 @@ export class Verdicts {
         move: (id, start, end) => this.move(id, start, end),
         done: () => {
           this.drawBars();
-          this.remember();
+          if (this.editable) this.remember();
         },
         select: (id) => this.select(id),
         tip: this.callbacks.tip,
@@ -443,7 +486,11 @@ export class Verdicts {
     const input = h('input', {
       type: 'file',
       class: 'unseen',
-      onchange: () => input.files[0] && this.file(input.files[0]),
+      onchange: (/** @type {any} */ { target }) => {
+        if (target.files[0]) this.file(target.files[0]);
+        // The same file may be chosen again, after the user has corrected it.
+        target.value = '';
+      },
     });
     const formats = ' or choose a file. Formats: Synod, Jepsen, Maelstrom, Porcupine, Plume, dbcop',
       drop = h('label', { class: 'drop' }, input, h('strong', { text: 'Drop a history here' }), formats);
@@ -453,7 +500,14 @@ export class Verdicts {
       'To check a file in a terminal: ',
       h('code', { text: 'synod check FILE' }),
     );
-    return h('section', { class: 'tables' }, h('h2', { text: 'Examples' }), this.examples, drop, hint);
+    return h(
+      'section',
+      { class: 'tables', key: 'examples' },
+      h('h2', { text: 'Examples' }),
+      this.examples,
+      drop,
+      hint,
+    );
   }
 
   drawBars() {
@@ -529,7 +583,8 @@ export class Verdicts {
   /** Explains a verdict. @param {Finding|undefined} finding */
   drawBecause(finding) {
     if (!finding) {
-      update(this.because, h('p', { class: 'quiet-text', text: 'Checking…' }));
+      const refusal = this.refusal && h('p', { class: 'warning', role: 'alert', text: this.refusal });
+      update(this.because, refusal || h('p', { class: 'quiet-text', text: 'Checking…' }));
       return;
     }
     const { model, verdict, words, order, because = [], minimal } = finding,
@@ -617,7 +672,7 @@ export class Verdicts {
       last = Math.max(...own.map((one) => one.end ?? one.start)),
       long = o.end === null ? USUAL_NS : o.end - o.start;
     const id = Math.max(...this.held.operations.map((one) => one.id)) + 1;
-    this.held.operations.push({ ...structuredClone(o), id, start: last + long / 2, end: last + long * 1.5 });
+    this.held.operations.push({ ...o, id, start: last + long / 2, end: last + long * 1.5 });
     this.selected = id;
     this.drawBars();
     this.drawForm();
@@ -645,6 +700,25 @@ const ABOUT = 'Each bar is an operation. It starts with the client’s request, 
   HINT =
     'Drag a bar or one of its ends. Click a bar to change the operation. With the keyboard: Tab selects ' +
     'a bar, ← and → move its end, and with Shift its start.';
+
+/**
+ * Sends a history to the checker. Returns the error if it is refused.
+ * @param {Blob} file @returns {Promise<Judged|Error>}
+ */
+async function check(file) {
+  try {
+    // Reading it first tells an unreadable file, such as a folder, from a server that does not answer.
+    const body = new Blob([await file.slice(0, SENT_BYTES_MAX).bytes()]);
+    return await request('/api/history', { body, reviver: exactly });
+  } catch (error) {
+    return /** @type {Error} */ (error);
+  }
+}
+
+/** Returns the message of an error as a sentence. @param {unknown} error */
+function reasonOf(error) {
+  return sentence(/** @type {Error} */ (error).message).replace(/(?<![.?])$/, '.');
+}
 
 function pause() {
   return new Promise((next) => {

@@ -5,9 +5,6 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use std::io::{BufRead, BufReader, Cursor, Error, ErrorKind, Read, Result};
 
-/// Maximum size of a decompressed history in bytes: 64 GiB.
-pub const UNPACKED_BYTES_MAX: u64 = 64 << 30;
-
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// Bytes 1 to 3 of a zstd frame without content. Some programs write one first. Byte 0 is 0x50 to 0x5f.
@@ -16,7 +13,10 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// Returns the content of `input`, decompressed if necessary.
 ///
-/// Reading more than `bytes_max` decompressed bytes is an error.
+/// # Errors
+///
+/// If `input` cannot be read. Reading the content fails if it is damaged, and with
+/// [`ErrorKind::FileTooLarge`] after `bytes_max` decompressed bytes.
 pub fn unpacked(mut input: Box<dyn BufRead>, bytes_max: u64) -> Result<Box<dyn BufRead>> {
     let mut start = Vec::new();
     input.by_ref().take(ZSTD.len() as u64).read_to_end(&mut start)?;
