@@ -12,6 +12,7 @@ use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::ops::Range;
 use std::time::Duration;
 use synod_sim::script::NODES_MAX;
 use synod_sim::weak::{Cap, CapScenario, Level, cap};
@@ -82,7 +83,7 @@ impl Api {
                 parsed(body, "transfer").and_then(|asked| made(transfer::recordings(&asked)))
             }
             ("POST", "/api/paused-holder") => parsed(body, "run")
-                .map(|PausedHolder { fenced }| Answer::json(&paused_holder::record(fenced))),
+                .map(|PausedHolder { fenced, pause }| Answer::json(&paused_holder::record(fenced, pause))),
             ("POST", "/api/history") => {
                 verdicts::judged_file(body, self.clock).map(|view| Answer::json(&view))
             }
@@ -156,6 +157,8 @@ struct Window {
 struct PausedHolder {
     /// True if the account checks fencing tokens.
     fenced: bool,
+    /// Seconds in which the first holder is paused.
+    pause: Range<u64>,
 }
 
 /// Request for the history of a run.

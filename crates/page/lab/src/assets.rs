@@ -87,11 +87,14 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "figures/flp.js" SCRIPT;
     "figures/histories.js" SCRIPT;
     "figures/marks.js" SCRIPT;
+    "figures/moment.js" SCRIPT;
     "figures/network.js" SCRIPT;
     "figures/ordering.js" SCRIPT;
+    "figures/outcomes.js" SCRIPT;
     "figures/paxos.css" CSS;
     "figures/paxos.js" SCRIPT;
     "figures/protocols.js" SCRIPT;
+    "figures/quorums.js" SCRIPT;
     "figures/raft.js" SCRIPT;
     "figures/replicas.js" SCRIPT;
     "figures/signs.js" SCRIPT;

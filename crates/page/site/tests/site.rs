@@ -284,6 +284,33 @@ fn the_essay_draws_all_its_figures() {
 }
 
 #[test]
+fn a_compressed_history_is_checked_and_survives_a_reload() {
+    const DROP: &str = r#"(async () => {
+        const text = new Blob([
+            '{:process 0, :type :invoke, :f :read}\n',
+            '{:process 0, :type :ok, :f :read, :value 4}\n',
+        ]);
+        const file = await new Response(text.stream().pipeThrough(new CompressionStream('gzip'))).blob();
+        const dataTransfer = new DataTransfer();
+        dataTransfer.items.add(new File([file], 'history.edn.gz'));
+        document.getElementById('verdicts').dispatchEvent(new DragEvent('drop', { dataTransfer }));
+    })()"#;
+    const IS_VIOLATED: &str =
+        "document.getElementById('verdicts').dataset.judged.startsWith('linearizable: no')";
+    let (_host, _browser, mut page) = open();
+    page.evaluate("location.hash = 'verdicts'");
+    page.wait_for("the example", "document.getElementById('verdicts').dataset.judged");
+    page.evaluate(DROP);
+    page.wait_for("the link", &format!("{IS_VIOLATED} && location.hash.includes('&z=')"));
+    page.reload();
+    page.wait_for(
+        "the same verdict",
+        &format!("document.getElementById('lab').dataset.ready && {IS_VIOLATED}"),
+    );
+    page.assert_clean();
+}
+
+#[test]
 fn a_run_reports_its_progress_and_ends_with_its_worker_when_cancelled() {
     let (_host, _browser, mut page) = open();
     let (status, header) = ask(&mut page, "POST", "/api/run", "synod-script 1\nprotocol raft\nfor 1s\n");

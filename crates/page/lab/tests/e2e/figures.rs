@@ -13,7 +13,7 @@ use synod_testkit::browser::{Browser, Page};
 const HEIGHT_MAX: u64 = 460;
 
 /// Opens the essay at a figure.
-fn open_at(browser: &Browser, lab: &Served, name: &str) -> Page {
+pub(crate) fn open_at(browser: &Browser, lab: &Served, name: &str) -> Page {
     let mut page = open(browser, lab, LAPTOP, &format!("chapter/{name}"));
     wait_until_opened(&mut page, name);
     page
@@ -24,24 +24,24 @@ fn wait_until_opened(page: &mut Page, name: &str) {
 }
 
 /// Presses a button of a figure. Returns the caption afterwards.
-fn choose(page: &mut Page, name: &str, label: &str) -> String {
+pub(crate) fn choose(page: &mut Page, name: &str, label: &str) -> String {
     page.evaluate(&format!("reader.choose({}, {})", figure(name), json!(label)));
     says(page, name)
 }
 
-fn says(page: &mut Page, name: &str) -> String {
+pub(crate) fn says(page: &mut Page, name: &str) -> String {
     page.text(&format!("[data-figure={name}] .figure-says"))
 }
 
 /// Returns the texts of all matching elements of a figure.
-fn texts(page: &mut Page, name: &str, selector: &str) -> Vec<String> {
+pub(crate) fn texts(page: &mut Page, name: &str, selector: &str) -> Vec<String> {
     let all = format!("{}.querySelectorAll({})", figure(name), json!(selector));
     serde_json::from_value(page.evaluate(&format!("[...{all}].map((el) => el.textContent.trim())")))
         .expect("texts")
 }
 
 /// Waits until all figures of the essay have opened, and returns their names.
-fn all_figures(page: &mut Page) -> Vec<String> {
+pub(crate) fn all_figures(page: &mut Page) -> Vec<String> {
     let names = page.evaluate("[...document.querySelectorAll('.figure')].map((one) => one.dataset.figure)");
     let names: Vec<String> = serde_json::from_value(names).expect("names");
     assert!(names.len() > 30, "{names:?}");
@@ -95,15 +95,33 @@ fn a_run_that_contradicts_a_caption_is_reported() {
 }
 
 #[test]
-fn a_prediction_is_marked_only_beside_the_frame_that_answers_it() {
+fn a_guess_is_answered_at_the_end_of_every_choice() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "chapter");
+    for name in all_figures(&mut page) {
+        let Some(guess) = texts(&mut page, &name, ".prediction button").pop() else { continue };
+        let question = texts(&mut page, &name, ".prediction [data-shown]");
+        choose(&mut page, &name, &guess);
+        assert_eq!(texts(&mut page, &name, ".prediction [data-shown]"), question, "{name}");
+        for label in texts(&mut page, &name, ".action") {
+            choose(&mut page, &name, &label);
+            let is_right = texts(&mut page, &name, "[data-mark=right]") == [&*guess];
+            let verdict = if is_right { "Right: ".to_owned() } else { format!("Not “{guess}”: ") };
+            let reply = texts(&mut page, &name, ".prediction [data-shown]").concat();
+            assert!(reply.starts_with(&verdict), "{name}, {label}: {reply}");
+        }
+    }
+    page.assert_clean();
+}
+
+#[test]
+fn a_prediction_is_marked_only_beside_the_last_frame() {
     const NAME: &str = "stale-replica";
     let browser = Browser::start();
     let lab = Served::start();
     let mut page = open_at(&browser, &lab, NAME);
     choose(&mut page, NAME, "$100");
-    choose(&mut page, NAME, "Ask a little later");
-    assert_eq!(texts(&mut page, NAME, "[data-mark]"), [""; 0]);
-
     choose(&mut page, NAME, "Ask n2 now");
     assert_eq!(texts(&mut page, NAME, "[data-mark=wrong]"), ["$100"]);
     assert_eq!(texts(&mut page, NAME, "[data-mark=right]"), ["$0"]);
@@ -175,17 +193,34 @@ fn quorums_of_three_share_a_node_and_quorums_of_two_need_not() {
     let browser = Browser::start();
     let lab = Served::start();
     let mut page = open_at(&browser, &lab, "quorums");
-    let pick = |page: &mut Page, nodes: &str| {
-        for node in nodes.split(' ') {
-            page.click(&format!("[data-figure=quorums] [data-node={node}]"));
-        }
-        says(page, "quorums")
-    };
+    let pick = |page: &mut Page, nodes: &str| pick(page, "quorums", nodes);
     assert!(pick(&mut page, "n1 n2 n3 n5 n4 n3").contains("overlap in n3"));
     assert!(pick(&mut page, "n1 n2 n5").contains("overlap in n1 and n2"));
     choose(&mut page, "quorums", "Quorums of 2");
     assert!(pick(&mut page, "n1 n2 n4 n5").contains("split brain"));
     page.assert_clean();
+}
+
+#[test]
+fn two_majorities_can_be_disjoint_unless_one_member_changes_at_a_time() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "members");
+    assert!(pick(&mut page, "members", "n4").contains("not on the old list"));
+    assert!(pick(&mut page, "members", "n2 n3 n4 n5").contains("split brain"));
+    choose(&mut page, "members", "Add only n4");
+    assert!(pick(&mut page, "members", "n2 n3 n4 n1 n5").contains("not on the new list"));
+    assert!(pick(&mut page, "members", "n3").contains("overlap in n3"));
+    page.assert_clean();
+}
+
+/// Clicks nodes of a figure. Returns the caption afterwards.
+pub(crate) fn pick(page: &mut Page, name: &str, nodes: &str) -> String {
+    for node in nodes.split(' ') {
+        page.click(&format!("[data-figure={name}] [data-node={node}]"));
+        page.evaluate("reader.settle()");
+    }
+    says(page, name)
 }
 
 #[test]
@@ -264,6 +299,63 @@ fn a_figure_opens_its_run_in_the_lab() {
     page.click("[data-figure=silence] .figure-lab");
     page.wait_for("the script", "document.getElementById('script').value.includes('clock n1 rate 0.2')");
     page.assert_clean();
+}
+
+/// The end of the run that the lab shows, in the words of a figure's `data-outcome`. It is empty while the
+/// run loads.
+const OUTCOME_IN_LAB: &str = "(() => { \
+    const { place, ready } = document.getElementById('lab').dataset, \
+        all = (selector) => [...document.querySelectorAll(selector)]; \
+    if (!ready) return ''; \
+    if (place === 'verdicts') return document.getElementById('verdicts').dataset.judged; \
+    if (place === 'transfer') return all('.rung-says')[0].textContent; \
+    document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', bubbles: true })); \
+    return new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn))).then(() => \
+        place === 'sim' ? document.getElementById('summary').textContent \
+            : all('.lane').map(({ dataset }) => `${dataset.lane}: ${dataset.leader}`).sort().join(', ')) })()";
+
+#[test]
+fn the_link_of_every_figure_and_choice_opens_a_run_with_the_same_outcome() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "chapter");
+    let mut links = Vec::new();
+    for name in all_figures(&mut page) {
+        let mut note = |page: &mut Page, what: &str| {
+            let link = format!("{}.querySelector('.figure-lab[href]')", figure(&name));
+            let found = page.evaluate(&format!("[{link}?.hash, {link}?.dataset.outcome]"));
+            if let Some(address) = found[0].as_str() {
+                let outcome = found[1].as_str().unwrap_or_else(|| panic!("{name} has no outcome"));
+                links.push((format!("{name}, {what}"), address.to_owned(), outcome.to_owned()));
+            }
+        };
+        for label in texts(&mut page, &name, ".action") {
+            choose(&mut page, &name, &label);
+            note(&mut page, &label);
+        }
+        if !texts(&mut page, &name, ".figure-interrupt:not([hidden])").is_empty() {
+            assert_eq!(page.evaluate(&format!("reader.disturb({}, 1, 1)", figure(&name))), "", "{name}");
+            note(&mut page, "interrupted");
+        }
+    }
+    assert!(links.len() > 60, "{links:?}");
+
+    for (what, address, outcome) in links {
+        page.evaluate(&format!("location.hash = {}", json!(address)));
+        page.evaluate("new Promise((next) => setTimeout(next)).then(reader.settle)");
+        let shown = page.wait_for(&what, OUTCOME_IN_LAB);
+        assert!(shown.as_str().expect("a text").contains(&outcome), "{what}: {outcome}, but {shown}");
+    }
+    page.assert_clean();
+}
+
+#[test]
+fn a_power_failure_leaves_committed_entries_committed() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "power-failure");
+    choose(&mut page, "power-failure", "Save first");
+    assert_eq!(texts(&mut page, "power-failure", ".entry.committed .strong"), ["$100"; 3]);
 }
 
 #[test]

@@ -13,4 +13,5 @@ mod play;
 mod regressions;
 mod schedules;
 mod transfer;
+mod variations;
 mod verdicts;

@@ -57,6 +57,29 @@ fn a_cell_of_the_matrix_opens_its_run_at_the_violation() {
 }
 
 #[test]
+fn a_cell_without_support_does_not_claim_that_its_fault_is_tolerated() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, "#matrix");
+    page.click("[data-cell='zab/lease-broken']");
+    page.wait_for("its run", "document.querySelector('#story h1').textContent.endsWith('not supported')");
+    page.assert_clean();
+}
+
+#[test]
+fn a_leader_keeps_its_voters_when_they_crash() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let script = "synod-script+1~nodes+3~for+3s~at+2s+crash+follower";
+    let [before, after] = [1900, 2900].map(|t| {
+        let mut page = open(&browser, &lab, &format!("#sim&v=1&s={script}&t={t}"));
+        page.wait_for("the summary", "document.getElementById('summary').textContent.includes('elected by')");
+        page.text("#summary")
+    });
+    assert!(after.starts_with(&before) && after.ends_with("is down."), "{before} {after}");
+}
+
+#[test]
 fn the_moment_of_a_contradiction_is_the_answer_to_the_stale_read() {
     let lab = Served::start();
     let moment = |protocol: &str| {

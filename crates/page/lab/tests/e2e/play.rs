@@ -1,8 +1,8 @@
 //! The landing view, the challenges and the live cluster.
 
-use crate::essay::{LAPTOP, PHONE, go, open};
+use crate::essay::{LAPTOP, go, open};
 use crate::support::{Served, with_puppet};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::ops::Range;
 use synod_testkit::browser::{Browser, Page};
 
@@ -30,10 +30,11 @@ const PARTS: &[(&str, &[Move])] = &[
     ("stale-read/2", &[Press("Cut n1 off"), Press("Write $200 at n2"), Press("Read at n1")]),
     ("blocked", &[Fault(["c", "crash", "70"])]),
     ("split", &[Fault(["b2", "cut", "110"])]),
-    ("lost-money", &[Press("A bank that has voted yes can still commit or abort")]),
+    ("lost-money", &[Press("A bank that has voted yes waits for the decision")]),
     ("lost-money/2", &[Fault(["c", "crash", "60"])]),
 ];
 
+const SMALL_PHONE: (u32, u32) = (360, 640);
 const PLAY: &str = "document.getElementById('playground')";
 pub(crate) const IS_EXPLAINED: &str = "document.querySelector('.reason p') !== null";
 
@@ -70,7 +71,7 @@ fn wait_for_text(page: &mut Page, selector: &str, text: &str) {
 fn each_challenge_is_won_by_following_its_hints() {
     let browser = Browser::start();
     let lab = Served::start();
-    for screen in [LAPTOP, PHONE] {
+    for screen in [LAPTOP, SMALL_PHONE] {
         let mut page = open(&browser, &lab, screen, "challenge/lost-write");
         for (name, moves) in PARTS {
             page.wait_for(name, &format!("{PLAY}.dataset.ready === '#challenge/{name}'"));
@@ -83,12 +84,55 @@ fn each_challenge_is_won_by_following_its_hints() {
                 "/^(That is right|You have)/.test(document.querySelector('.reason').innerText)",
             );
             assert_eq!(page.evaluate(&format!("reader.flaw({PLAY})")), "", "{name} on {screen:?}");
+            let reason = page.evaluate("document.querySelector('.reason').getBoundingClientRect().toJSON()");
+            let edges = [&json!(0), &reason["top"], &reason["bottom"], &json!(screen.1)].map(Value::as_f64);
+            assert!(edges.is_sorted(), "the win of {name} is off the screen: {edges:?}");
+            assert_eq!(page.evaluate("document.documentElement.scrollWidth"), screen.0, "{name}");
             page.picture(&format!("{}-{}", name.replace('/', "-"), screen.0));
             page.click(".challenge-ways .way");
         }
         page.wait_for("the lab", "document.getElementById('lab').dataset.place === 'sim'");
         page.assert_clean();
     }
+}
+
+#[test]
+fn clicks_on_the_nodes_lose_a_write_too_and_only_start_again_forgets_the_win() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "challenge/lost-write/2");
+    make(&mut page, Press("Write $200"));
+    let unsaved = "[...document.querySelectorAll('.logs [data-state=memory]')].map((one) => one.closest('tr').dataset.log)";
+    assert_eq!(page.evaluate(unsaved), json!(["n2", "n3"]));
+    for next in [Node("n2"), Node("n3"), Node("n1"), Press("Restart n2 and n3"), Press("Wait")] {
+        make(&mut page, next);
+    }
+    wait_for_text(&mut page, ".reason", "You have reached the goal");
+
+    go(&mut page, "challenge/two-leaders");
+    page.evaluate("history.back()");
+    wait_for_text(&mut page, ".reason", "You have reached the goal");
+    wait_for_text(&mut page, ".run-says", "lacks a committed entry");
+    make(&mut page, Press("Start again"));
+    assert_eq!(page.evaluate(IS_EXPLAINED), false);
+    page.assert_clean();
+}
+
+#[test]
+fn the_obvious_first_move_is_a_dead_end_with_a_way_back() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "");
+    for (name, first) in [("two-leaders/2", "Let n3 ask for votes"), ("stale-read/2", "Write $200 at n2")] {
+        go(&mut page, &format!("challenge/{name}"));
+        make(&mut page, Press(first));
+        wait_for_text(&mut page, ".todo", "This can no longer succeed");
+        make(&mut page, Press("Take back the last move"));
+        let (_, moves) = PARTS.iter().find(|(part, _)| *part == name).expect("a part");
+        moves.iter().for_each(|next| make(&mut page, *next));
+        wait_for_text(&mut page, ".reason", "You have reached the goal");
+    }
+    page.assert_clean();
 }
 
 #[test]
@@ -102,7 +146,7 @@ fn one_blocked_bank_does_not_reach_the_goal_of_two() {
 }
 
 #[test]
-fn random_moves_break_no_challenge_and_keep_the_focus() {
+fn random_moves_end_in_a_win_a_way_to_one_or_a_stated_dead_end() {
     wander(0..1, 8);
 }
 
@@ -116,9 +160,9 @@ fn many_random_moves_break_no_challenge() {
 fn wander(rounds: Range<usize>, moves: usize) {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, LAPTOP, "");
     for round in rounds {
-        for (i, (name, _)) in PARTS.iter().enumerate() {
+        let mut page = open(&browser, &lab, LAPTOP, "");
+        for (i, (name, hinted)) in PARTS.iter().enumerate() {
             let seed = 7919 * (round * PARTS.len() + i);
             go(&mut page, &format!("challenge/{name}"));
             assert_eq!(
@@ -126,8 +170,41 @@ fn wander(rounds: Range<usize>, moves: usize) {
                 "",
                 "{name}, {seed}"
             );
+            if !page.text("#playground .todo").starts_with("This can no longer succeed") {
+                win(&mut page, name, hinted);
+                assert_eq!(page.evaluate(IS_EXPLAINED), true, "{name}, {seed} is a silent dead end");
+            }
             page.assert_clean();
         }
+    }
+}
+
+/// Goes for the goal from wherever the reader is, without taking anything back.
+fn win(page: &mut Page, name: &str, hinted: &[Move]) {
+    /// Number of faults that replace all earlier ones of a transfer.
+    const FAULTS_MAX: usize = 8;
+    /// Number of turns after which the disks are fast again, and a leader is elected.
+    const WAITS: usize = 20;
+    if page.evaluate(IS_EXPLAINED) == true {
+        return;
+    }
+
+    match hinted {
+        [Fault(_)] => (0..FAULTS_MAX).for_each(|_| make(page, hinted[0])),
+        _ if name == "lost-write/2" => {
+            let crashed = "[...document.querySelectorAll('#playground .node.crashed')]";
+            page.evaluate(&format!(
+                "(async () => {{ for (const node of {crashed}) await reader.move({PLAY}, 'restart ' + node.dataset.node) }})()"
+            ));
+            (0..WAITS).for_each(|_| make(page, Press("Wait")));
+            hinted.iter().for_each(|next| make(page, *next));
+        }
+        _ => match page.evaluate("document.querySelector('.picture').dataset.way").as_str() {
+            Some(way) => way.split("; ").for_each(|label| {
+                page.evaluate(&format!("reader.move({PLAY}, {})", json!(label)));
+            }),
+            None => hinted.iter().for_each(|next| make(page, *next)),
+        },
     }
 }
 
@@ -152,6 +229,19 @@ fn the_landing_view_keeps_running_and_restarts_a_crashed_node() {
     skip_to(&mut page, "document.querySelector('.landing-todo').textContent.includes('$100 survived')");
     click_n1(&mut page);
     page.wait_for("the restart", "document.querySelector('#playground .follower[data-node=n1]') !== null");
+    page.assert_clean();
+}
+
+#[test]
+fn the_landing_view_says_why_a_lone_node_elects_no_leader() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "");
+    make(&mut page, Node("n2"));
+    make(&mut page, Node("n1"));
+    wait_for_text(&mut page, ".landing-todo", "n1 and n2 are down. Click one to restart it");
+    make(&mut page, Node("n2"));
+    wait_for_text(&mut page, ".landing-todo", "$100 survived");
     page.assert_clean();
 }
 

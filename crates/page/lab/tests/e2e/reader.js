@@ -51,8 +51,15 @@
     );
   };
 
+  /** Returns a function that picks items at random. */
+  const picker = (seed) => (items) => {
+    seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0;
+    return items[Math.floor((seed / 2 ** 32) * items.length)];
+  };
+
   window.reader = {
     flaw,
+    settle,
 
     /** Presses a button of a figure, and waits for its run. */
     async choose(figure, label) {
@@ -65,6 +72,57 @@
       const slider = figure.querySelector('.playback input');
       slider.value = position;
       slider.dispatchEvent(new Event('input'));
+    },
+
+    /** Chooses the first entry with this beginning in the menu of a figure's faults, and waits for its run. */
+    async interrupt(figure, label) {
+      click(figure.querySelector('.figure-interrupt'));
+      click([...document.querySelectorAll('.menu button')].find((one) => one.textContent.startsWith(label)));
+      await settle();
+    },
+
+    /** Tries every moment of a figure's fault. Returns the outcomes in order, without repetitions. */
+    async sweep(figure) {
+      const slider = figure.querySelector('.moment input');
+      const outcomes = [];
+      for (let moment = Number(slider.min); moment <= slider.max; moment += Number(slider.step)) {
+        slider.value = moment;
+        slider.dispatchEvent(new Event('input'));
+        await settle();
+        outcomes.push(flaw(figure) || figure.querySelector('.figure-says').textContent);
+      }
+      return outcomes.filter((one, i) => one !== outcomes[i - 1]);
+    },
+
+    /** Injects random faults into a figure. Returns the first flaw with its faults, or an empty text. */
+    async disturb(figure, seed, count) {
+      const pick = picker(seed);
+      const slider = figure.querySelector('.playback input');
+      const moves = [];
+      await reader.choose(figure, pick([...figure.querySelectorAll('.action')]).textContent);
+      for (let i = 0; i < count; i++) {
+        reader.seek(figure, pick([0, 0.2, 0.4, 0.6, 0.8, 1]) * slider.max);
+        click(figure.querySelector('.figure-interrupt'));
+        const entries = [...document.querySelectorAll('.menu button')];
+        // The last entry resets the figure.
+        const entry = pick(entries.slice(0, -1)) ?? entries[0];
+        moves.push(entry.textContent);
+        click(entry);
+        await settle();
+        for (let position = 0; position <= slider.max; position += 0.25) {
+          reader.seek(figure, position);
+          if (flaw(figure)) return `${flaw(figure)}, at ${position} after: ${moves.join(' | ')}`;
+        }
+      }
+      return '';
+    },
+
+    /** Presses a button of a challenge, or a node for `crash n1` and `restart n1`. */
+    async move(part, label) {
+      const [, id] = /^(?:crash|restart) (n\d)$/.exec(label) ?? [];
+      if (!id) return reader.choose(part, label);
+      click(part.querySelector(`[data-node=${id}]`));
+      await settle();
     },
 
     /** Makes each choice of a figure, and looks at its frames. Returns the first flaw, or an empty text. */
@@ -86,10 +144,7 @@
     /** Clicks random controls. Returns the first flaw with the moves that led to it, or an empty text. */
     async wander(part, seed, count) {
       const moves = [];
-      const pick = (items) => {
-        seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0;
-        return items[Math.floor((seed / 2 ** 32) * items.length)];
-      };
+      const pick = picker(seed);
       await settle();
       for (let i = 0; i < count; i++) {
         const controls = [...part.querySelectorAll('button, [role=button][tabindex]')];

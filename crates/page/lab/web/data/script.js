@@ -38,6 +38,9 @@ export const THREE_NODES = `${threeNodes('raft')}at 700ms put Ann $100 on n1\n`;
  */
 export const TIMEOUTS_ONLY = `${THREE_NODES}detect 10s\nat 1s clock n3 rate 0.6\n`;
 
+/** Returns the actions of a crash that loses all that was only in memory. @param {string} id */
+export const powerCut = (id) => [`disk ${id} lose-unsynced`, `crash ${id}`];
+
 /** Returns the actions of a crash that closes no connections, like a power failure. @param {string} id */
 export const silentCrash = (id) => [`isolate ${id}`, `crash ${id}`, 'heal'];
 

@@ -8,7 +8,8 @@
  * @typedef {{up:boolean, paused:boolean, role:string, epoch:number, voted:string|null, leader:string|null,
  * base?:number, members?:[string,string][], last:number, lastEpoch:number, durable:number, committed:number,
  * applied:number,
- * deadline:number|null, deadlineFrom:number|null, log:[number,number,string][], fields:[string,string][]}}
+ * everCommitted?:number, deadline:number|null, deadlineFrom:number|null, log:[number,number,string][],
+ * fields:[string,string][]}}
  * NodeState
  * @typedef {{i:number, t:number, k:string, [more:string]:any}} TraceEvent
  * @typedef {{t:number, label:string, kind:string}} Mark
@@ -129,6 +130,7 @@ export class Chunk {
     /** Changes of each node's line in the diagram. @type {Segment[]} */ this.segments = [];
     /** Messages in flight during this chunk. @type {TraceEvent[]} */ this.sends = [...start.flying.values()];
     /** @type {TraceEvent[]} */ this.marks = [];
+    /** The state events in which a node has just voted. @type {TraceEvent[]} */ this.votes = [];
     /** @type {TraceEvent[]} */ this.ops = [...start.ops.values()];
     /** @type {Map<string, string>} */ this.drawn = new Map();
     for (const [n, s] of start.states) this.#segment(n, from, s);
@@ -157,8 +159,12 @@ export class Chunk {
     switch (e.k) {
       case 'state':
         this.#segment(e.n, e.t, e.s);
-        if (e.s.voted && e.s.up && (e.s.voted !== before?.voted || e.s.epoch !== before?.epoch))
+        // A crash makes a node forget what is committed, but the entries on its disk stay committed.
+        e.s.everCommitted = Math.max(e.s.committed, Math.min(before?.everCommitted ?? 0, e.s.durable));
+        if (e.s.voted && e.s.up && (e.s.voted !== before?.voted || e.s.epoch !== before?.epoch)) {
           this.marks.push({ ...e, k: 'vote' });
+          this.votes.push(e);
+        }
         // Most timers only end a batch. An expired election timeout makes a candidate.
         if (e.s.role === 'candidate' && before?.role !== 'candidate') this.marks.push({ ...e, k: 'stand' });
         break;

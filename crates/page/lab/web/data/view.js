@@ -65,9 +65,14 @@ export function view(trace, t) {
     };
   });
   const byId = new Map(nodes.map((n) => [n.id, n]));
+  // A vote stays cast, also if its voter crashes or moves on to a later term.
+  /** @type {import('./trace.js').TraceEvent[]} */
+  const cast = trace.between(trace.start, t).flatMap((/** @type {any} */ one) => one.votes);
   for (const n of nodes) {
-    const chosen = n.voted ? byId.get(n.voted) : undefined;
-    if (chosen && chosen.epoch === n.epoch) chosen.votes.push(n.id);
+    const isFor = (/** @type {{voted:string|null, epoch:number}} */ s) =>
+      s.voted === n.id && s.epoch === n.epoch;
+    const earlier = n.role === 'leader' ? cast.filter((e) => e.t <= t && isFor(e.s)) : [];
+    n.votes = nodes.filter((one) => isFor(one) || earlier.some((e) => e.n === one.id)).map(({ id }) => id);
   }
   for (const n of nodes) if (n.role === 'candidate') standing(n);
   const members = configuration(nodes);
@@ -247,6 +252,16 @@ export function messageKind(name, detail = '') {
   if (name === 'AppendEntries' || KIND[name] === 'entries')
     return /heartbeat|\b(no|0) (entr|operation|value|proposal)/i.test(detail) ? 'beat' : 'entries';
   return KIND[name] ?? 'other';
+}
+
+/**
+ * Returns how safe an entry of a node's log is. An entry that the node's disk lacks is never shown as
+ * committed, because a crash loses it.
+ * @param {NodeView} n @param {number} index @returns {'memory'|'disk'|'committed'}
+ */
+export function entryState({ durable, committed, everCommitted = committed }, index) {
+  if (index > durable) return 'memory';
+  return index <= everCommitted ? 'committed' : 'disk';
 }
 
 /** Returns the running leader with the highest epoch. @param {View} v */

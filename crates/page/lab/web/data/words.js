@@ -87,6 +87,26 @@ export function sentence(text) {
   return /^n\d/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 
+/** Guarantees that something happens in the end, with the words for a run in which it does not. */
+const STALLS = new Map([
+  ['progress', 'the cluster stalls'],
+  ['non-blocking', 'the protocol blocks'],
+]);
+
+/** Names the violation of a guarantee. @param {{promise:string}} violation */
+export function violated({ promise }) {
+  return STALLS.get(promise) ?? `${promise} is violated`;
+}
+
+/**
+ * True if nothing wrong was decided or answered in a run. It may still have stalled.
+ * @param {{safe:boolean, linearizable?:string, violations?:{promise:string}[]}} verdict
+ */
+export function isSafe({ safe, linearizable, violations = [] }) {
+  const hasOnlyStalled = violations.length > 0 && violations.every(({ promise }) => STALLS.has(promise));
+  return safe || (hasOnlyStalled && linearizable !== 'no');
+}
+
 /** Formats a duration. @param {number} ns */
 export function duration(ns) {
   const ms = ns / 1e6,

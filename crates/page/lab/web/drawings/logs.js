@@ -1,10 +1,11 @@
 // @ts-check
 /** All logs of a cluster, aligned by index. */
 
+import { entryState } from '../data/view.js';
 import { epochNumber, epochWord } from '../data/words.js';
 import { h, put, update } from '../shell/dom.js';
 
-const STATES = { volatile: 'in memory', durable: 'on disk', committed: 'committed' };
+const STATES = { memory: 'in memory', disk: 'on disk', committed: 'committed' };
 
 export class Logs {
   /** @param {number} length number of columns; longer logs show their ends */
@@ -12,7 +13,7 @@ export class Logs {
     this.length = length;
     this.table = h('table', { class: 'logs', 'aria-label': 'All logs, aligned by index' });
     const legend = Object.entries(STATES).map(([state, text]) =>
-      h('span', { class: `log-entry ${state}`, text }),
+      h('span', { class: 'log-entry', 'data-state': state, text }),
     );
     this.key = h('span');
     this.box = h('div', { class: 'logs-box' }, this.table, h('p', {}, ...legend, this.key));
@@ -48,10 +49,10 @@ export class Logs {
  * @param {string} letter abbreviates the protocol's word for a term
  * @param {string} [dropped] the entry that was here before
  */
-function cell({ log, committed, durable, up }, index, letter, dropped) {
-  const entry = up || index <= durable ? log.find(([at]) => at === index) : undefined,
-    state = index <= committed ? 'committed' : index <= durable ? 'durable' : 'volatile',
-    looks = { class: `log-entry ${state}`, title: STATES[state] };
+function cell(n, index, letter, dropped) {
+  const entry = n.up || index <= n.durable ? n.log.find(([at]) => at === index) : undefined,
+    state = entryState(n, index),
+    looks = { class: 'log-entry', 'data-state': state, title: STATES[state] };
   return h(
     'td',
     {},

@@ -2,7 +2,7 @@
 /** All figures, by their names in the essay and in addresses. */
 
 import { COMMIT_WAIT } from './clocks.js';
-import { PROPERTIES, QUORUMS } from './consensus.js';
+import { PROPERTIES } from './consensus.js';
 import { FENCING, FROZEN_HOLDER } from './fencing.js';
 import { ADVERSARY } from './flp.js';
 import { CAUSAL, EVENTUAL, MODELS, SEQUENTIAL } from './histories.js';
@@ -10,6 +10,7 @@ import { MARKS } from './marks.js';
 import { BROADCAST, LAMPORT } from './ordering.js';
 import { ADOPTION, DUELLING, TWO_PHASES } from './paxos.js';
 import { FOUR_PROTOCOLS } from './protocols.js';
+import { MEMBERS, QUORUMS } from './quorums.js';
 import * as raft from './raft.js';
 import { PARTITION, SILENCE, STALE_REPLICA } from './replicas.js';
 import { COSTS, USERS } from './tables.js';
@@ -36,6 +37,7 @@ export const FIGURES = {
   'deposed-leader': raft.DEPOSED_LEADER,
   restriction: raft.RESTRICTION,
   'inherited-entry': raft.INHERITED_ENTRIES,
+  members: MEMBERS,
   ballot: TWO_PHASES,
   adoption: ADOPTION,
   duel: DUELLING,

@@ -5,7 +5,7 @@ import { SECOND } from '../data/histories.js';
 import { request } from '../data/request.js';
 import { historyAddress } from './histories.js';
 import { canvas } from './signs.js';
-import { narrate, steps, story } from './story.js';
+import { narrate, narrateChanges, steps, story } from './story.js';
 import { timeline } from './timeline.js';
 
 /**
@@ -16,10 +16,41 @@ import { timeline } from './timeline.js';
 
 /** Time that is drawn for a message. */
 const TRIP = 0.6;
+/**
+ * The seconds in which Ann's program is frozen. It gets the lock in second 0, reads in 1, and writes in 2.
+ */
+const PAUSE = { start: 2, end: 17 };
+
+/** @type {import('./moment.js').Moment} */
+const WAKING = {
+  invite: 'Drag to wake Ann at any moment',
+  says: (second) => `Ann wakes up at ${second} s`,
+  min: 4,
+  max: PAUSE.end,
+  step: 1,
+  start: PAUSE.end,
+};
+
+/** Other moments at which her program can freeze. @type {import('./story.js').Fault[]} */
+const FREEZES = ['before she reads', 'before she writes', 'after she writes'].map((when, i) => ({
+  t: 0,
+  target: 'Ann',
+  label: `Freeze Ann ${when}`,
+  action: i + 1,
+}));
 
 export const FROZEN_HOLDER = story({
   height: 216,
-  question: { ask: 'What is the balance in the end?', answers: ['$110', '$150', '$160'], right: '$110' },
+  question: {
+    ask: 'If she stays frozen, what is the final balance?',
+    right: '$110',
+    replies: {
+      $110: 'a late write overwrites Ben’s deposit.',
+      $150: 'nothing stops Ann’s program from writing late.',
+      $160: 'frozen for that long, Ann’s program adds to the old $100.',
+    },
+  },
+  moment: WAKING,
   choices: [
     deposits('Keep Ann frozen', false, 'pause', [
       [
@@ -39,6 +70,7 @@ export const FROZEN_HOLDER = story({
 
 export const FENCING = story({
   height: 216,
+  moment: WAKING,
   choices: [
     deposits('Wake Ann up', true, 'write', [
       [
@@ -58,15 +90,47 @@ export const FENCING = story({
  * @param {import('./story.js').Captions<Event>} captions
  */
 function deposits(label, isFenced, opening, captions) {
-  const load = async () => {
-    /** @type {Event[]} */ const run = await request('/api/paused-holder', { body: { fenced: isFenced } });
+  const load = async (/** @type {import('./story.js').Changes=} */ changes) => {
+    const pause = { start: changes?.faults.at(-1)?.action ?? PAUSE.start, end: changes?.moment ?? PAUSE.end };
+    /** @type {Event[]} */ const run = await request('/api/paused-holder', {
+      body: { fenced: isFenced, pause },
+    });
     const first = run.findIndex((event) => event.kind === opening);
-    const told = narrate(steps(first, run.length - 1), (t) => run[t], captions);
+    const told = changes
+      ? narrateChanges(steps(0, run.length - 1), changes, outcomeOf(run))
+      : narrate(steps(first, run.length - 1), (t) => run[t], captions);
     /** @type {import('./story.js').Run['draw']} */
     const draw = (t, size) => canvas(size, timeline(timelineOf(run, isFenced, size.isNarrow), t, size.width));
-    return { ...told, draw, lab: labAddress(run) };
+    const held = historyOf(run);
+    const inLab = `linearizable: ${hasStaleWrite(run) ? 'no' : 'yes'}`;
+    return { ...told, draw, faultsAt: () => FREEZES, lab: historyAddress(held), inLab };
   };
   return { label, load };
+}
+
+/** True if the account has taken a write after one with a higher token. @param {Event[]} run */
+function hasStaleWrite(run) {
+  const [first, second] = run.filter(({ kind }) => kind === 'write');
+  return second?.token < first.token;
+}
+
+/** @param {Event[]} run @returns {import('./moment.js').Outcome} */
+function outcomeOf(run) {
+  const { balance } = run[run.length - 1];
+  const writes = run.filter(({ kind }) => kind === 'write');
+  const [{ client, deposit }] = writes;
+  if (writes.reduce((sum, write) => sum + write.deposit, run[0].balance) > balance)
+    return { kind: 'bad', says: `The balance is $${balance}, so ${client}’s $${deposit} is lost.` };
+  if (hasStaleWrite(run))
+    return {
+      kind: 'open',
+      says: `The balance is $${balance}, but only by luck: Ann wrote without the lock.`,
+    };
+  if (writes.length === 2) return { kind: 'good', says: `The balance is $${balance}, with both deposits.` };
+  return {
+    kind: 'none',
+    says: `The balance is $${balance}: Ann’s old token is rejected, and she can try again.`,
+  };
 }
 
 /**
@@ -78,15 +142,24 @@ function deposits(label, isFenced, opening, captions) {
 function timelineOf(run, isFenced, isNarrow) {
   const last = run.length - 1;
   const when = (/** @type {Event['kind']} */ kind) => run.findIndex((event) => event.kind === kind);
+  const wakes = run.findIndex(
+    ({ client, kind }, t) => t > when('pause') && client === 'Ann' && kind !== 'expire',
+  );
   const from = -TRIP;
 
   const locks = run.flatMap(({ kind, client, token }, t) => {
     if (kind !== 'acquire') return [];
-    const to = client === 'Ann' ? when('expire') : when('write');
+    const to = client === 'Ann' ? when('expire') : last + TRIP;
     const text = isFenced ? `token ${token}` : client;
     return { lane: 'Lock', from: t - TRIP, to, text, tone: client };
   });
-  const frozen = { lane: 'Ann', from: when('read'), to: last - TRIP, text: 'frozen', tone: 'muted' };
+  const frozen = {
+    lane: 'Ann',
+    from: when('pause') - 1,
+    to: wakes < 0 ? last + TRIP : wakes - TRIP,
+    text: 'frozen',
+    tone: 'muted',
+  };
   const balance = { lane: 'Account', from, to: when('write'), text: `$${run[0].balance}`, tone: 'muted' };
 
   const arrows = run.flatMap(({ kind, client, token, read, deposit }, t) => {
@@ -96,10 +169,11 @@ function timelineOf(run, isFenced, isNarrow) {
     if (kind !== 'write' && kind !== 'refuse') return [];
     return { ...trip, from: client, to: 'Account', text: isFenced ? `token ${token}` : `$${read + deposit}` };
   });
-  const marks = run.flatMap(({ kind, client, balance }, t) => {
+  const marks = run.flatMap(({ kind, client, read, balance }, t) => {
     if (kind === 'refuse') return { lane: 'Account', t, text: 'rejected', tone: 'violation', down: 26 };
     if (kind !== 'write') return [];
-    const looks = client === 'Ann' ? { tone: 'violation', down: isNarrow ? 26 : 0 } : { tone: client };
+    const isLoss = t !== when('write') && read === run[0].balance;
+    const looks = { tone: isLoss ? 'violation' : client, down: isNarrow && t === when('write') + 1 ? 26 : 0 };
     return { lane: 'Account', t, text: `$${balance}`, ...looks };
   });
 
@@ -107,8 +181,8 @@ function timelineOf(run, isFenced, isNarrow) {
   return { lanes, from, to: last + TRIP, bars: [...locks, frozen, balance], arrows, marks };
 }
 
-/** Returns the address of the run as a history, with the checker's verdict. @param {Event[]} run */
-function labAddress(run) {
+/** Returns the run as a history of a lock. @param {Event[]} run */
+function historyOf(run) {
   const operations = run
     .filter(({ kind }) => ['acquire', 'write', 'refuse'].includes(kind))
     .map(({ second, client, kind, token }, id) => ({
@@ -123,5 +197,5 @@ function labAddress(run) {
         ? { op: 'acquire', answer: token }
         : { op: 'use', value: token, answer: kind === 'write' }),
     }));
-  return historyAddress({ header: { object: 'lock' }, timed: true, whole: true, notes: [], operations });
+  return { header: { object: 'lock' }, timed: true, whole: true, notes: [], operations };
 }

@@ -12,9 +12,9 @@ import { toast } from '../shell/notices.js';
  * @property {(figure:Figure) => Picture} create
  */
 /**
- * An optional prediction. It is marked when the choice with the number `choice` has played, by default the
- * first one.
- * @typedef {{ask:string, answers:string[], right:string, choice?:number}} Question
+ * An optional prediction, which is judged at the end of any run. So the reply to each answer must be true
+ * whichever run the reader has seen.
+ * @typedef {{ask:string, replies:Record<string, string>, right:string}} Question
  */
 /**
  * @typedef {object} Picture
@@ -22,6 +22,7 @@ import { toast } from '../shell/notices.js';
  * @property {(size:Size) => Element|undefined} draw
  * @property {(isVisible:boolean) => void} [onVisible]
  * @property {() => string|undefined} [lab] address of the same run in the lab
+ * @property {() => string|undefined} [outcome] the end of that run in the lab's words, which a test compares
  */
 /** @typedef {{width:number, height:number, isNarrow:boolean}} Size */
 
@@ -40,6 +41,7 @@ export class Figure {
 
     this.drawing = h('div', { class: 'figure-drawing' });
     this.says = h('p', { class: 'figure-says', role: 'status' });
+    /** Holds the main control of a figure whose lesson is “at any moment”. */ this.moment = h('div');
     this.prediction = h('div', { class: 'prediction', role: 'group', 'aria-label': 'Optional prediction' });
     this.controls = h('div', { class: 'figure-controls' });
     this.lab = h('a', { class: 'figure-lab', hidden: true, text: 'Open in the lab' });
@@ -48,6 +50,7 @@ export class Figure {
       { class: 'figure', 'data-figure': name, tabindex: -1 },
       h('figcaption', {}, ...caption),
       this.drawing,
+      this.moment,
       !!plan.height && this.says,
       plan.question && this.prediction,
       h('div', { class: 'figure-foot' }, this.controls, this.lab),
@@ -93,10 +96,10 @@ export class Figure {
     const drawn = this.picture.draw(this.size);
     const href = this.picture.lab?.();
     if (drawn) update(this.drawing, drawn);
-    put(this.lab, { href, hidden: !href });
+    put(this.lab, { href, hidden: !href, 'data-outcome': this.picture.outcome?.() });
   }
 
-  /** Marks the prediction while the drawing shows its answer. @param {boolean} isShown */
+  /** Judges the prediction while the drawing shows the end of a run. @param {boolean} isShown */
   showAnswer(isShown) {
     if (isShown === this.isAnswerShown) return;
     this.isAnswerShown = isShown;
@@ -114,8 +117,8 @@ export class Figure {
     const { question, guess } = this;
     if (!question) return;
 
-    const answers = question.answers.map((text) => {
-      const isMarked = this.isAnswerShown && guess !== null;
+    const isMarked = this.isAnswerShown && guess !== null;
+    const answers = Object.keys(question.replies).map((text) => {
       const mark = text === question.right ? 'right' : text === guess && 'wrong';
       const onclick = () => {
         this.guess = text;
@@ -124,7 +127,13 @@ export class Figure {
       const looks = { 'aria-pressed': String(text === guess), 'data-mark': isMarked && mark };
       return h('button', { type: 'button', ...looks, text, onclick });
     });
-    update(this.prediction, h('span', {}, h('b', {}, 'Predict: '), question.ask), h('span', {}, ...answers));
+    // All texts lie on top of each other, so that a reply does not move the essay.
+    const replies = Object.entries(question.replies).map(([answer, reply]) => {
+      const verdict = h('b', {}, answer === question.right ? 'Right: ' : `Not “${answer}”: `);
+      return h('span', { 'data-shown': isMarked && answer === guess }, verdict, reply);
+    });
+    const ask = h('span', { 'data-shown': !isMarked }, h('b', {}, 'Predict: '), question.ask);
+    update(this.prediction, h('p', { role: 'status' }, ask, ...replies), h('div', {}, ...answers));
   }
 }
 

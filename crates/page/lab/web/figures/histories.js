@@ -72,7 +72,8 @@ function continuation(plan, label, more, captions) {
         verdict(at, plan.model, finding.verdict === 'yes'),
       );
     };
-    return { ...narrate(ends, stateAt, [plan.caption, ...captions]), draw, lab: historyAddress(held) };
+    const inLab = `${plan.model}: ${stateAt(Infinity).finding.verdict}`;
+    return { ...narrate(ends, stateAt, [plan.caption, ...captions]), draw, lab: historyAddress(held), inLab };
   };
   return { label, load };
 }
@@ -173,8 +174,12 @@ export const CAUSAL = story({
   height: 228,
   question: {
     ask: 'Whose post must Dave be able to see?',
-    answers: ['Alice’s', 'Carol’s', 'both'],
     right: 'Alice’s',
+    replies: {
+      'Alice’s': 'her question caused the reply that Dave has seen.',
+      'Carol’s': 'nothing that Dave has seen depends on her post.',
+      both: 'only Alice’s question is a cause of the reply.',
+    },
   },
   choices: [
     continuation(CHAT, 'Hide Alice’s post', 'Dave 4.5 5.75 get question -', [
@@ -287,8 +292,12 @@ export const MODELS = story({
   narrowHeight: 250,
   question: {
     ask: 'How many let a lone node write?',
-    answers: ['one', 'two', 'three'],
     right: 'two',
+    replies: {
+      one: 'causal consistency needs no other node either.',
+      two: 'causal and eventual writes need no place in one order.',
+      three: 'a sequential write needs its place in the one order.',
+    },
   },
   choices: [{ label: 'Cut a node off', load: loadModels }],
 });

@@ -53,6 +53,10 @@ class Marks {
     return historyAddress(this.held);
   }
 
+  outcome() {
+    return `linearizable: ${this.isLinearizable ? 'yes' : 'no'}`;
+  }
+
   /** @param {import('./figure.js').Size} size */
   draw({ width, height }) {
     const { operations } = this.held;

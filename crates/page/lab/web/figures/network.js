@@ -31,6 +31,8 @@ import { MS } from './simulation.js';
 /** A wider figure does not spread its nodes any further. */
 const WIDTH_MAX = 560;
 const RADIUS = 32;
+/** Maximum number of traces on a link, and beside a log. Older ones give way. */
+const TRACES_MAX = { link: 2, log: 4 };
 /** Three nodes, each as a share of the width and a height. @type {Record<string, number[]>} */
 export const TRIANGLE = { n1: [0.5, 42], n2: [0.16, 152], n3: [0.84, 152] };
 
@@ -96,6 +98,10 @@ export function network({ places, clients = {}, inside, note, words = BALANCES, 
       return travelling(message, state.t, towards(from, to, margin), towards(to, from, margin));
     });
 
+    const traces = Map.groupBy(arrived(state), ({ from, to }) => from + to)
+      .values()
+      .map((sent) => linkTrace(sent, at(sent[0].from), at(sent[0].to)));
+
     const gap = between(at('n1'), at('n2'), 0.5);
     const [start, end] = isTriangle
       ? [beside(at('n1'), -150, gap.y - at('n1').y), beside(at('n1'), 150, gap.y - at('n1').y)]
@@ -103,12 +109,65 @@ export function network({ places, clients = {}, inside, note, words = BALANCES, 
     return canvas(
       size,
       s('g', {}, ...links, state.n1.isCutOff && crack(start, end)),
+      s('g', {}, ...traces),
       s('g', {}, ...people),
       s('g', {}, ...nodes),
       s('g', {}, ...messages),
       s('g', {}, ...(more?.(state, size.width) ?? [])),
     );
   };
+}
+
+/**
+ * Draws what has travelled from one node to another: an arrow beside their link, with the latest labels.
+ * @param {Message[]} sent @param {Point} from @param {Point} to
+ */
+function linkTrace(sent, from, to) {
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  const right = { x: (from.y - to.y) / length, y: (to.x - from.x) / length };
+  const aside = (/** @type {Point} */ at, /** @type {number} */ by) => beside(at, right.x * by, right.y * by);
+  const latest = sent.slice(-TRACES_MAX.link);
+  const labels = latest.map((message, i) =>
+    traceLabel(
+      message,
+      beside(aside(between(from, to, 0.5), 17), 0, Math.sign(right.y) * 15 * i),
+      message.text,
+    ),
+  );
+  const { tone, isLost } = latest[latest.length - 1];
+  const end = isLost ? between(from, to, 0.6) : towards(to, from, RADIUS + 12);
+  return s(
+    'g',
+    { class: 'trace' },
+    arrow(aside(towards(from, to, RADIUS + 12), 6), aside(end, 6), tone),
+    ...labels,
+  );
+}
+
+/**
+ * Lists what a node has sent, beside its log.
+ * @param {Message[]} sent @param {Point} at @param {boolean} isNarrow leaves no room for the receivers' names
+ */
+function logTraces(sent, at, isNarrow) {
+  const latest = sent.slice(-TRACES_MAX.log);
+  return latest.map((message, i) => {
+    const { text, from, to } = message;
+    const words = isNarrow ? `${from < to ? '↓' : '↑'} ${text}` : `${text} → ${to}`;
+    return traceLabel(message, beside(at, 0, 15 * (i - (latest.length - 1) / 2)), words, 'start');
+  });
+}
+
+/** @param {Message} message @param {Point} at @param {string} words @param {string} [looks] */
+function traceLabel({ id, tone, isLost }, at, words, looks = '') {
+  const text = label(at, words, `small strong ${looks} ${isLost ? 'lost' : ''}`, isLost ? 'violation' : tone);
+  return s('g', { class: 'trace', 'data-target': id }, text);
+}
+
+/** Returns the messages that leave a trace. Of equal ones, only the latest does. @param {State} state */
+function arrived({ t, messages }) {
+  const ended = messages.filter((message) => message.end <= t && !message.isRoutine);
+  const names = ended.map(({ from, to, text, isLost }) => `${from} ${to} ${text} ${isLost}`);
+  return ended.filter((_, i) => names.lastIndexOf(names[i]) === i);
 }
 
 const ROW = 68;
@@ -118,30 +177,41 @@ const CLIENT_WIDTH = 76;
 const NODE_WIDTH = 58;
 const ENTRY_WIDTH_MAX = 92;
 const LANE_WIDTH = 104;
+/** Width of the traces beside that lane. On a phone, they lie in it. */
+const TRACES_WIDTH = 110;
+/** Maximum number of entries that are drawn. A longer log shows its end. */
+const COLUMNS_MAX = 4;
 const STATES = { memory: 'in memory', disk: 'on disk', committed: 'committed' };
 export const LOGS_HEIGHT = 244;
 
 /**
  * Returns a drawing with a row for each node and its log. Entries travel within their column.
- * @param {{columns:number, clients?:Record<string, string>, hasLane?:boolean}} layout
+ * @param {{columns:number, clients?:Record<string, string>}} layout `columns` grows with the logs
  * @returns {Draw}
  */
-export function logs({ columns, clients = {}, hasLane = true }) {
+export function logs({ columns: least, clients = {} }) {
   return (state, size, { tripMs = 0 }) => {
-    const before = (Object.keys(clients).length ? CLIENT_WIDTH : 30) + NODE_WIDTH;
-    const after = hasLane ? LANE_WIDTH - (size.isNarrow ? 22 : 0) : 0;
+    const last = Math.max(least, ...state.nodes.map(({ log }) => log.at(-1)?.index ?? 0));
+    const columns = Math.min(last, COLUMNS_MAX);
+    const first = last - columns + 1;
+    const hasLane = !size.isNarrow || columns < COLUMNS_MAX;
+    const before = (Object.keys(clients).length ? CLIENT_WIDTH : 0) + NODE_WIDTH;
+    const squeeze = before > NODE_WIDTH ? 22 : 0;
+    const after = hasLane ? LANE_WIDTH + (size.isNarrow ? -squeeze : TRACES_WIDTH) : 0;
     const width = Math.min(ENTRY_WIDTH_MAX, (size.width - before - after) / columns);
     const left = before + (size.width - before - after - columns * width) / 2;
     const rowOf = (/** @type {string} */ id) => 42 + ROW * state.nodes.findIndex((node) => node.id === id);
-    const columnOf = (/** @type {number} */ index) => left + (index - 0.5) * width;
+    const columnOf = (/** @type {number} */ index) => left + (Math.max(0, index - first) + 0.5) * width;
+    const lane = left + columns * width;
 
     const rows = state.nodes.map((node) => {
       const { id, role, term, isCutOff, log } = node;
       const at = { x: left - NODE_WIDTH / 2, y: rowOf(id) };
       const home = { x: left - before + CLIENT_WIDTH / 2, y: at.y + 8 };
       const note = role === 'crashed' ? role : `${role} in term ${term}${isCutOff ? ', cut off' : ''}`;
+      const sent = arrived(state).filter((message) => message.from === id);
       const cells = log
-        .filter(({ index }) => index <= columns)
+        .filter(({ index }) => index >= first)
         .map((one) => cell({ x: columnOf(one.index), y: at.y }, width - 4, one));
       return s(
         'g',
@@ -149,6 +219,13 @@ export function logs({ columns, clients = {}, hasLane = true }) {
         disc(at, { id, r: LOG_RADIUS, role }),
         label(beside(at, -LOG_RADIUS, 30), note, 'small start', isCutOff ? 'violation' : role),
         s('g', {}, ...cells),
+        s(
+          'g',
+          {},
+          ...(hasLane
+            ? logTraces(sent, { x: lane + (size.isNarrow ? 2 : LANE_WIDTH), y: at.y }, size.isNarrow)
+            : []),
+        ),
         isCutOff && crack(beside(at, -LOG_RADIUS, 42), { x: left + columns * width, y: at.y + 42 }),
         !!clients[id] && person(beside(home, 0, -28), clients[id]),
         !!clients[id] && request(state, id, { home, door: at, name: clients[id], words: BALANCES, tripMs }),
@@ -156,7 +233,9 @@ export function logs({ columns, clients = {}, hasLane = true }) {
     });
 
     const messages = inFlight(state).map((message) => {
-      const x = message.index ? columnOf(message.index) : left + columns * width + after / 2 - 8;
+      const x = message.index
+        ? columnOf(message.index)
+        : lane + (hasLane ? Math.min(after, LANE_WIDTH) / 2 - 4 : -width / 2);
       const [from, to] = [message.from, message.to].map((id) => ({ x, y: rowOf(id) }));
       return s(
         'g',
@@ -167,7 +246,12 @@ export function logs({ columns, clients = {}, hasLane = true }) {
     });
 
     const indices = Array.from({ length: columns }, (_, i) =>
-      label({ x: columnOf(i + 1), y: 10 }, size.isNarrow ? `${i + 1}` : `entry ${i + 1}`, 'small', 'muted'),
+      label(
+        { x: columnOf(first + i), y: 10 },
+        `${size.isNarrow ? '' : 'entry '}${first + i}`,
+        'small',
+        'muted',
+      ),
     );
     return canvas(
       size,
@@ -218,10 +302,11 @@ function inFlight({ t, messages }) {
  * @param {Point} from
  * @param {Point} to
  */
-function travelling({ text, tone, isLost, end, t: sentAt }, t, from, to) {
+function travelling({ id, text, tone, isLost, end, t: sentAt }, t, from, to) {
   const share = (t - sentAt) / (end - sentAt);
   if (isLost && share > 0.75) return pill(between(from, to, 0.6), '✗ lost', 'violation', 'dashed');
-  return pill(between(from, to, isLost ? 0.8 * share : share), text, tone, 'solid');
+  const place = between(from, to, isLost ? 0.8 * share : share);
+  return s('g', { 'data-target': id }, pill(place, text, tone, 'solid'));
 }
 
 /**

@@ -2,12 +2,12 @@
 /** Ann and Ben claim the same name. Lamport timestamps order their claims, and then a Raft log does. */
 
 import { request } from '../data/request.js';
-import { simAddress, threeNodes } from '../data/script.js';
+import { threeNodes } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { s } from '../shell/dom.js';
 import { canvas, label, pill } from './signs.js';
-import { MS } from './simulation.js';
-import { narrate, story } from './story.js';
+import { MS, crashOf, inLab, withChanges } from './simulation.js';
+import { narrate, narrateChanges, story } from './story.js';
 import { timeline } from './timeline.js';
 
 /**
@@ -21,7 +21,15 @@ const CLIENTS = { n1: 'Ann', n2: 'Ben' };
 
 export const LAMPORT = story({
   height: 250,
-  question: { ask: 'Who is told “yours”?', answers: ['Ann', 'Ben', 'both'], right: 'both' },
+  question: {
+    ask: 'Who is told “yours”?',
+    right: 'both',
+    replies: {
+      Ann: 'she is, but n2 has said the same to Ben.',
+      Ben: 'he is, but n1 says the same to Ann.',
+      both: 'each node answers before it hears of the other claim.',
+    },
+  },
   choices: [{ label: 'Send the claims', load: byTimestamps }],
 });
 
@@ -94,8 +102,10 @@ async function byTimestamps() {
 /** Ben asks first, but Ann's node is the leader. */
 const SCRIPT = `${threeNodes('raft', 2)}at 1200ms put ace Ben on n2\nat 1205ms put ace Ann on n1\n`;
 
-async function byLog() {
-  const trace = await Trace.whole(SCRIPT);
+/** @param {import('./story.js').Changes} [changes] */
+async function byLog(changes) {
+  const opens = 1199 * MS;
+  const trace = await Trace.whole(changes ? withChanges(SCRIPT, changes, opens) : SCRIPT);
   const events = trace.events();
   const trip = 25 * MS;
   /** Returns the claims in the log of a state event, up to an index. @param {any} e @param {number} last */
@@ -109,24 +119,21 @@ async function byLog() {
   /** @type {import('./timeline.js').Arrow[]} */ const arrows = [];
   /** @type {import('./timeline.js').Mark[]} */ const marks = [];
   for (const { t, node, value: name } of events.filter((e) => e.k === 'op' && e.phase === 'invoke')) {
-    const appended = Number(states.find((e) => claimsIn(e, Infinity).includes(name))?.t);
-    arrows.push(question(name, node, t - trip, t), {
-      from: node,
-      to: 'Log',
-      sent: t,
-      arrives: appended,
-      tone: name,
-    });
+    const appended = states.find((e) => claimsIn(e, Infinity).includes(name))?.t;
+    arrows.push(question(name, node, t - trip, t));
+    if (appended === undefined) continue;
+    arrows.push({ from: node, to: 'Log', sent: t, arrives: appended, tone: name });
     marks.push({ lane: 'Log', t: appended, text: name, tone: name });
 
     for (const to of Object.keys(CLIENTS)) {
       const delivery = states.find((e) => e.n === to && claimsIn(e, e.s.applied).includes(name));
-      const arrives = Number(delivery?.t);
+      if (!delivery) continue;
+      const arrives = delivery.t;
       arrivals.push({
         t: arrives,
         node: to,
         operation: name,
-        known: claimsIn(delivery, delivery?.s.applied),
+        known: claimsIn(delivery, delivery.s.applied),
       });
       arrows.push({ from: 'Log', to, sent: appended, arrives, tone: name });
     }
@@ -134,13 +141,16 @@ async function byLog() {
   arrivals.sort((a, b) => a.t - b.t);
 
   const lanes = { Ann: 10, n1: 54, Log: 98, n2: 142, Ben: 186 };
-  const plan = { lanes, from: 1170 * MS, to: 1440 * MS, arrows, marks };
+  const faults = changes?.faults ?? [];
+  const crashes = faults.map(({ t, target }) => ({ lane: target, t, text: 'crashed', tone: 'violation' }));
+  const to = Math.max(1440 * MS, ...[...arrivals, ...faults].map(({ t }) => t + 2 * trip));
+  const plan = { lanes, from: 1170 * MS, to, arrows, marks: [...marks, ...crashes] };
   const logged = (/** @type {number} */ t) =>
     marks
       .filter((mark) => mark.t <= t)
       .sort((a, b) => a.t - b.t)
       .map((mark) => mark.text);
-  const run = claims(arrivals, plan, { opens: 1199 * MS, trip, stamps: {} }, [
+  const run = claims(arrivals, plan, { opens, trip, stamps: {}, changes }, [
     ['Ann and Ben claim the name again, at almost the same time.', ({ t }) => !logged(t).length],
     [
       'This time the nodes send the claims to the log, and wait. Ann’s gets there first.',
@@ -155,7 +165,12 @@ async function byLog() {
       ({ orders, losers }) => orders.n2 === 'Ann,Ben' && losers.join() === 'Ben',
     ],
   ]);
-  return { ...run, lab: simAddress({ script: SCRIPT, t: plan.from }) };
+  const running = Object.keys(CLIENTS).filter((id) => !crashes.some(({ lane }) => lane === id));
+  return {
+    ...run,
+    faultsAt: (/** @type {number} */ t) => running.map((id) => crashOf(id, t)),
+    ...inLab(trace, plan.from),
+  };
 }
 
 /** @param {string} client @param {string} node @param {number} sent @param {number} arrives */
@@ -167,11 +182,12 @@ function question(client, node, sent, arrives) {
  * Adds the answers to a timeline: a node answers when its client's claim enters its order.
  * @param {Arrival[]} arrivals
  * @param {import('./timeline.js').Timeline & {arrows:import('./timeline.js').Arrow[]}} plan
- * @param {{opens:number, trip:number, stamps:Record<string, string>}} details
+ * @param {{opens:number, trip:number, stamps:Record<string, string>, changes?:import('./story.js').Changes}}
+ *   details
  * @param {import('./story.js').Captions<State>} captions
  * @returns {import('./story.js').Run}
  */
-function claims(arrivals, plan, { opens, trip, stamps }, captions) {
+function claims(arrivals, plan, { opens, trip, stamps, changes }, captions) {
   const answers = arrivals
     .filter(({ node, operation }) => operation === CLIENTS[node])
     .map(({ t, node, operation, known }) => {
@@ -210,5 +226,15 @@ function claims(arrivals, plan, { opens, trip, stamps }, captions) {
   };
 
   const times = [opens, ...whole.arrows.map((one) => one.arrives)].filter((t) => t >= opens);
-  return { ...narrate(times, stateAt, captions), draw };
+  if (!changes) return { ...narrate(times, stateAt, captions), draw };
+  return { ...narrateChanges([...times, plan.to], changes, outcomeOf(stateAt(plan.to))), draw };
+}
+
+/** @param {State} state @returns {import('./moment.js').Outcome} */
+function outcomeOf({ winners, losers }) {
+  const heard = Object.values(CLIENTS).map((name) => {
+    if (winners.includes(name)) return `${name} is told “yours”`;
+    return losers.includes(name) ? `${name} is told “taken”` : `${name} gets no answer`;
+  });
+  return { kind: winners.length ? 'good' : 'none', says: `${heard.join(', and ')}.` };
 }

@@ -1,11 +1,31 @@
 // @ts-check
 /** Figures about Raft: its elections, its log, and the rules that keep the log safe. */
 
-import { THREE_NODES, TIMEOUTS_ONLY, silentCrash, threeNodes, withProtocol } from '../data/script.js';
+import {
+  THREE_NODES,
+  TIMEOUTS_ONLY,
+  powerCut,
+  silentCrash,
+  threeNodes,
+  withProtocol,
+} from '../data/script.js';
 import { LOGS_HEIGHT, TRIANGLE, logs, network } from './network.js';
+import { fateOf, whoLeads } from './outcomes.js';
 import { MISSED_DEPOSIT, WITHOUT_PRE_VOTE } from './protocols.js';
 import { canvas } from './signs.js';
-import { MS, at, entries, entry, heartbeats, sent, simulate, votes, yesOrNo } from './simulation.js';
+import {
+  MS,
+  at,
+  choice,
+  entries,
+  entry,
+  heartbeats,
+  isDone,
+  leads,
+  sent,
+  votes,
+  yesOrNo,
+} from './simulation.js';
 import { story } from './story.js';
 import { timeline } from './timeline.js';
 
@@ -16,27 +36,26 @@ import { timeline } from './timeline.js';
  * @typedef {import('./story.js').Captions<State>} Captions
  */
 
-/** @param {string} label @param {Plan} plan */
-const choice = (label, plan) => ({ label, load: () => simulate(plan) });
-/** @param {Member} node */
-const leads = (node) => node.role === 'leader';
 /** @param {Member} node */
 const isDown = (node) => node.role === 'crashed';
-/** True if a write has been acknowledged to its client. @param {State} state @param {string} value */
-const isDone = ({ answered }, value) => answered.some((one) => one.value === value && !one.isRefused);
 
 export const ELECTION = story({
   height: 216,
   question: {
     ask: 'How many votes will the next leader have?',
-    answers: ['one', 'two', 'three'],
     right: 'two',
+    replies: {
+      one: 'its own vote is no majority of three.',
+      two: 'its own and the other survivor’s are a majority.',
+      three: 'the crashed leader cannot vote, and need not.',
+    },
   },
   choices: [
     choice('Crash the leader', {
       script: TIMEOUTS_ONLY + at('1836ms', ...silentCrash('n1')),
       opensMs: 1835,
       labels: [votes, heartbeats],
+      outcome: whoLeads,
       captions: [
         [
           'n1 leads term 1. Its heartbeats keep the others’ timeouts from running out.',
@@ -68,9 +87,12 @@ const BOTH_TIME_OUT = ['timeout n2', 'timeout n3'];
 const SPLIT_VOTE = `${threeNodes('raft').replace('seed 2', 'seed 10')}detect 10s
 ${at('1.2s', 'latency 70ms') + at('1.3s', ...silentCrash('n1')) + at('1.66s', ...BOTH_TIME_OUT)}`;
 
+const LOST = { text: '✗ lost', tone: 'violation' };
+
 /** Draws each node's waits and candidacies, and the votes between them. @type {Plan['draw']} */
-function drawVotes({ t, messages, nodes }, size) {
+function drawVotes({ t, messages: all, nodes: [, ...nodes] }, size) {
   const from = 1500 * MS;
+  const messages = all.filter((one) => one.from !== 'n1' && one.to !== 'n1');
   const outwards = (/** @type {string} */ id) => (id === 'n2' ? -28 : 28);
   const requests = messages.filter((one) => one.text === 'Vote for me');
 
@@ -85,24 +107,34 @@ function drawVotes({ t, messages, nodes }, size) {
     }));
   });
   const candidacies = requests.map((one) => {
-    const term = 2 + requests.filter((other) => other.from === one.from && other.t < one.t).length;
-    return { lane: one.from, t: one.t, text: `term ${term}`, tone: 'candidate', down: outwards(one.from) };
+    return {
+      lane: one.from,
+      t: one.t,
+      text: `term ${one.term}`,
+      tone: 'candidate',
+      down: outwards(one.from),
+    };
   });
   const answers = messages
-    .filter((one) => !requests.includes(one))
-    .map(({ to, end, text, tone }) => ({ lane: to, t: end, text, tone }));
-  const winners = nodes
-    .filter(leads)
-    .map(({ id }) => ({ lane: id, t, text: 'leader', tone: 'leader', down: -outwards(id) }));
-  const arrows = messages.map(({ from, to, t, end, tone }) => ({ from, to, sent: t, arrives: end, tone }));
+    .filter((one) => !requests.includes(one) || one.isLost)
+    .map(({ id, to, end, text, tone, isLost }) => ({
+      id,
+      lane: to,
+      t: end,
+      ...(isLost ? LOST : { text, tone }),
+    }));
+  const roles = nodes
+    .filter((node) => leads(node) || isDown(node))
+    .map(({ id, role }) => ({ lane: id, t, text: role, tone: role, down: -outwards(id) }));
+  const arrows = messages.map((one) => ({ ...one, text: '', sent: one.t, arrives: one.end }));
 
   const plan = {
     lanes: { n2: 42, n3: 142 },
     from,
-    to: 3050 * MS,
+    to: Math.max(3050 * MS, t),
     bars,
     arrows,
-    marks: [...candidacies, ...answers, ...winners],
+    marks: [...candidacies, ...answers, ...roles],
   };
   return canvas(size, timeline(plan, t, size.width));
 }
@@ -119,6 +151,7 @@ function timeouts(label, lines, captions) {
     script: SPLIT_VOTE + lines,
     opensMs: 1879,
     labels: [votes],
+    outcome: whoLeads,
     captions: [
       [
         'Both timeouts ran out together. Each node has voted for itself, and asks the other for its vote.',
@@ -166,12 +199,26 @@ export const REPLICATION = story({
   height: LOGS_HEIGHT,
   question: {
     ask: 'On how many disks is it when Ann hears “done”?',
-    answers: ['one', 'two', 'three'],
     right: 'two',
+    replies: {
+      one: 'a single copy could die with its node.',
+      two: 'a majority is enough.',
+      three: 'nobody waits for n3’s slow disk.',
+    },
+  },
+  moment: {
+    invite: 'Drag to crash n1 at any moment',
+    says: (ms) => `n1 crashes ${Math.abs(ms)} ms ${ms < 0 ? 'before' : 'after'} the write`,
+    min: -10,
+    max: 170,
+    step: 10,
+    start: -10,
   },
   choices: [
     choice('Let it arrive', {
       script: THREE_NODES + at('1.1s', 'disk n3 stall 1s') + at('1.16s', 'put Ann $500 on n1'),
+      linesAt: (ms) => at(`${1160 + ms}ms`, ...powerCut('n1')),
+      outcome: fateOf('$500'),
       opensMs: 1145,
       tripMs: 30,
       labels: [
@@ -221,6 +268,7 @@ at 1.5s restart n3
 function powerFailure(label, protocol, reaction, result) {
   return choice(label, {
     script: withProtocol(POWER_FAILURE, protocol),
+    outcome: fateOf('$500'),
     opensMs: 1085,
     tripMs: 30,
     labels: [entries, (e, sender) => e.t < 1120 * MS && acknowledgements(e, sender)],
@@ -229,7 +277,11 @@ function powerFailure(label, protocol, reaction, result) {
       reaction,
       [
         'The power fails. Whatever was only in memory is gone.',
-        (s) => !entry(s.n2, '$500') && !entry(s.n3, '$500') && isDown(s.n1),
+        (s) =>
+          !entry(s.n2, '$500') &&
+          !entry(s.n3, '$500') &&
+          isDown(s.n1) &&
+          holders(s, '$100', 'committed').length === 3,
       ],
       result,
     ],
@@ -282,12 +334,16 @@ export const DEPOSED_LEADER = story({
   height: LOGS_HEIGHT,
   question: {
     ask: 'What becomes of the $900 entry?',
-    answers: ['It spreads', 'It is overwritten'],
     right: 'It is overwritten',
+    replies: {
+      'It spreads': 'the others reject a leader of an older term.',
+      'It is overwritten': 'it was never committed, so the new leader’s log wins.',
+    },
   },
   choices: [
     choice('Heal the network', {
       script: OLD_LEADER,
+      outcome: fateOf('$900'),
       opensMs: 2899,
       tripMs: 30,
       labels: [(e, sender) => sender.id === 'n2' && entries(e, sender)],
@@ -306,7 +362,7 @@ export const DEPOSED_LEADER = story({
           (s) => !leads(s.n1) && !entry(s.n1, '$900') && entry(s.n1, '$200') && !isDone(s, '$900'),
         ],
       ],
-      draw: logs({ columns: 4, clients: { n1: 'Ann', n2: 'Ben' }, hasLane: false }),
+      draw: logs({ columns: 4, clients: { n1: 'Ann', n2: 'Ben' } }),
     }),
   ],
 });
@@ -314,23 +370,33 @@ export const DEPOSED_LEADER = story({
 /** @type {Captions[0]} */
 const N2_LAGS = [
   'Ann’s deposit is committed on n1 and n3. n2 has lost touch with n1, and has missed it.',
-  (s) => holders(s, '$100', 'committed').length === 2 && !entry(s.n2, '$100'),
+  (s) => holders(s, '$100', 'committed').length === 2 && !entry(s.n2, '$100') && s.n2.role === 'follower',
 ];
 
 export const RESTRICTION = story({
   height: LOGS_HEIGHT,
-  question: { ask: 'n2 asks for votes first. Who wins?', answers: ['n2', 'n3', 'nobody'], right: 'n3' },
+  question: {
+    ask: 'n2 asks for votes first. Who wins?',
+    right: 'n3',
+    replies: {
+      n2: 'asking first does not help a node whose log is behind.',
+      n3: 'it refuses n2, whose log is behind, and then stands itself.',
+      nobody: 'n2 is refused, but it can still vote for n3.',
+    },
+  },
   choices: [
     choice('Crash the leader', {
       script: MISSED_DEPOSIT + WITHOUT_PRE_VOTE,
       opensMs: 2099,
       labels: [votes, entries],
+      outcome: fateOf('$100'),
       captions: [
         N2_LAGS,
         [
-          'n1 crashes, and n2 is the first to ask for votes.',
-          ({ n1, n2 }) => isDown(n1) && n2.role === 'candidate',
+          'n1 crashes, so one of the other two has to take over.',
+          ({ n1, n2 }) => isDown(n1) && n2.term === 1,
         ],
+        ['n2 is the first to ask for votes.', ({ n2 }) => n2.role === 'candidate'],
         [
           'n3 refuses, because n2’s log is behind its own.',
           (s) => sent(s, 'n3', 'No') && !entry(s.n2, '$100'),
@@ -371,6 +437,7 @@ at 2502ms timeout n2
 function inherited(label, script, captions) {
   return choice(label, {
     script,
+    outcome: fateOf('$500'),
     opensMs: 2125,
     labels: [entries, (e, sender) => e.t > 2200 * MS && votes(e, sender)],
     captions: [
@@ -439,6 +506,7 @@ export const PRE_VOTE = story({
       script: MISSED_DEPOSIT,
       opensMs: 2099,
       labels: [preVotes, votes, entries],
+      outcome: fateOf('$100'),
       captions: [
         N2_LAGS,
         [

@@ -4,9 +4,10 @@
 import { TIMEOUTS_ONLY, silentCrash } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { view } from '../data/view.js';
+import { list } from '../data/words.js';
 import { TRIANGLE, network } from './network.js';
 import { label, verdict } from './signs.js';
-import { MS, at, heartbeats, simulate, stored } from './simulation.js';
+import { MS, at, choice, heartbeats, leads, simulate, stored } from './simulation.js';
 import { story } from './story.js';
 
 /**
@@ -27,31 +28,42 @@ at 300ms propose $100 on n1
 
 /** @param {string} label @param {string} time of the read @param {Captions} captions */
 function readAt(label, time, captions) {
-  const load = () =>
-    simulate({
-      script: TWO_REPLICAS + at(time, 'propose read on n2'),
-      opensMs: 700,
-      tripMs: 200,
-      labels: [(e, sender) => e.name === 'Updates' && { text: String(stored(sender)), tone: 'leader' }],
-      captions: [
-        [
-          'n1 has told Ann “done”. The news of her $100 is still on its way to n2.',
-          ({ n2, answered }) => answered.length === 1 && !stored(n2),
-        ],
-        ...captions,
+  return choice(label, {
+    outcome: ({ answered }) => {
+      const read = answered.find((one) => one.isRead && !one.isRefused);
+      if (!read) return { kind: 'open', says: 'Ann gets no balance from n2.' };
+      return { kind: read.value ? 'good' : 'bad', says: `n2 says that Ann has ${read.value ?? '$0'}.` };
+    },
+    script: TWO_REPLICAS + at(time, 'propose read on n2'),
+    opensMs: 700,
+    tripMs: 200,
+    labels: [(e, sender) => e.name === 'Updates' && { text: String(stored(sender)), tone: 'leader' }],
+    captions: [
+      [
+        'n1 has told Ann “done”. The news of her $100 is still on its way to n2.',
+        ({ n2, answered }) => answered.length === 1 && !stored(n2),
       ],
-      draw: network({
-        places: { n1: [0.16, 144], n2: [0.84, 144] },
-        clients: { n1: 'Ann', n2: 'Ann' },
-        inside: (node) => stored(node) ?? '$0',
-      }),
-    });
-  return { label, load };
+      ...captions,
+    ],
+    draw: network({
+      places: { n1: [0.16, 144], n2: [0.84, 144] },
+      clients: { n1: 'Ann', n2: 'Ann' },
+      inside: (node) => stored(node) ?? '$0',
+    }),
+  });
 }
 
 export const STALE_REPLICA = story({
   height: 184,
-  question: { ask: 'What does n2 say if she asks now?', answers: ['$100', '$0', 'an error'], right: '$0' },
+  question: {
+    ask: 'What does n2 say if she asks now?',
+    right: '$0',
+    replies: {
+      $100: 'n2 says that only once the news has arrived.',
+      $0: 'if she asks at once, her question arrives before the news.',
+      'an error': 'n2 cannot know that it has missed anything.',
+    },
+  },
   choices: [
     readAt('Ask n2 now', '950ms', [
       ['Ann asks n2, which knows only its own replica.', ({ n2, asked }) => asked[1] && !stored(n2)],
@@ -78,31 +90,44 @@ const KEEPS_LEADING = 'clock n1 rate 0.2';
  * @param {Captions[0]} first @param {Captions[0]} last
  */
 function silence(label, fault, first, last) {
-  const load = async () =>
-    simulate({
-      script: TIMEOUTS_ONLY + at(`${SILENCE_MS}ms`, ...(await fault())),
-      opensMs: SILENCE_MS - 1,
-      labels: [(e, sender) => sender.id === 'n1' && heartbeats(e, sender)],
-      captions: [
-        [
-          'n1 is in charge. Each of its heartbeats refills the rings of n2 and n3.',
-          (s) => s.n1.role === 'leader',
+  const load = async (/** @type {import('./story.js').Changes=} */ changes) =>
+    simulate(
+      {
+        outcome: whoIsInCharge,
+        script: TIMEOUTS_ONLY + at(`${SILENCE_MS}ms`, ...(await fault())),
+        opensMs: SILENCE_MS - 1,
+        labels: [(e, sender) => sender.id === 'n1' && heartbeats(e, sender)],
+        captions: [
+          [
+            'n1 is in charge. Each of its heartbeats refills the rings of n2 and n3.',
+            (s) => s.n1.role === 'leader',
+          ],
+          first,
+          [
+            'n2 has heard nothing for too long. It guesses that n1 is dead.',
+            ({ n2 }) => (n2.role !== 'leader' && !n2.timer) || n2.role === 'candidate',
+          ],
+          last,
         ],
-        first,
-        [
-          'n2 has heard nothing for too long. It guesses that n1 is dead.',
-          ({ n2 }) => (n2.role !== 'leader' && !n2.timer) || n2.role === 'candidate',
-        ],
-        last,
-      ],
-      draw: network({
-        places: TRIANGLE,
-        hasTimers: true,
-        note: ({ role }) =>
-          ({ leader: 'in charge', candidate: 'taking over', crashed: role })[role] ?? 'waiting',
-      }),
-    });
+        draw: network({
+          places: TRIANGLE,
+          hasTimers: true,
+          note: ({ role }) =>
+            ({ leader: 'in charge', candidate: 'taking over', crashed: role })[role] ?? 'waiting',
+        }),
+      },
+      changes,
+    );
   return { label, load };
+}
+
+/** @param {State} state @returns {import('./moment.js').Outcome} */
+function whoIsInCharge({ nodes }) {
+  const ids = nodes.filter(leads).map(({ id }) => id);
+  if (ids.length > 1) return { kind: 'bad', says: `${list(ids)} both believe that they are in charge.` };
+  return ids.length
+    ? { kind: 'good', says: `${ids[0]} is in charge.` }
+    : { kind: 'open', says: 'Nobody is in charge.' };
 }
 
 /** Delays the heartbeats in flight. Later ones wait behind them on the same connections. */
@@ -176,7 +201,7 @@ const drawSides = network({
   places: { n1: [0.12, 140], n2: [0.6, 140], n3: [0.88, 140] },
   clients: { n1: 'Ann', n2: 'Ben' },
   inside: (node) => (stored(node) === 'bank' ? '$100' : '$0'),
-  note: (node) => (stored(node) === 'bank' ? '' : `paid ${stored(node)}`),
+  note: (node) => (/Ann|Ben/.test(stored(node) ?? '') ? `paid ${stored(node)}` : ''),
   words: ({ isRead, value }) =>
     isRead ? ['balance?', value === 'bank' ? '$100' : '$0'] : ['pay $100', 'paid'],
   more: (state, width) => {
@@ -196,24 +221,32 @@ const drawSides = network({
 
 /** @param {string} label @param {string} script @param {Captions} captions */
 function decision(label, script, captions) {
-  const load = () =>
-    simulate({
-      script,
-      opensMs: 3850,
-      tripMs: 300,
-      labels: [(e) => e.name === 'Updates' && e.t > 9000 * MS && { text: 'news', tone: 'leader' }],
-      captions: [
-        [
-          'Ben has withdrawn the last $100, but n1 cannot know that. Ann is asking n1 for the balance.',
-          (s) => paid(s).join() === 'Ben' && stored(s.n1) === 'bank' && s.n1.isCutOff,
-        ],
-        ...captions,
+  return choice(label, {
+    script,
+    outcome: (state) => {
+      const total = 100 * paid(state).length;
+      return { kind: total > 100 ? 'bad' : 'good', says: `The bank has paid $${total} out of $100.` };
+    },
+    opensMs: 3850,
+    tripMs: 300,
+    labels: [(e) => e.name === 'Updates' && e.t > 9000 * MS && { text: 'news', tone: 'leader' }],
+    captions: [
+      [
+        'Ben has withdrawn the last $100, but n1 cannot know that. Ann is asking n1 for the balance.',
+        (s) => paid(s).join() === 'Ben' && stored(s.n1) === 'bank' && s.n1.isCutOff,
       ],
-      // The reader has not met leaders yet.
-      draw: (state, ...rest) =>
-        drawSides({ ...state, nodes: state.nodes.map((node) => ({ ...node, role: '' })) }, ...rest),
-    });
-  return { label, load };
+      ...captions,
+    ],
+    // The reader has not met leaders yet.
+    draw: (state, ...rest) =>
+      drawSides(
+        {
+          ...state,
+          nodes: state.nodes.map((node) => ({ ...node, role: node.role === 'crashed' ? node.role : '' })),
+        },
+        ...rest,
+      ),
+  });
 }
 
 export const PARTITION = story({

@@ -114,7 +114,7 @@ export function disc(at, { id, r, role = '', tone, inside, timer }) {
   const ring = { r: r + 7, pathLength: 1, transform: 'rotate(-90)', 'stroke-dasharray': `${timer} 1` };
   return s(
     'g',
-    { class: `disc ${role}`, 'data-tone': own, 'data-node': id, transform: moved(at) },
+    { class: `disc ${role}`, 'data-tone': own, 'data-node': id, 'data-target': id, transform: moved(at) },
     s('circle', { class: 'body', r }),
     role === 'leader' && s('circle', { class: 'second', r: r - 4 }),
     role === 'crashed' && s('path', { d: `M${-arm} ${-arm}L${arm} ${arm}M${arm} ${-arm}L${-arm} ${arm}` }),

@@ -49,7 +49,7 @@ export const COSTS = {
       answer = await record({ faults: OUTAGE, refused: false, until: UNTIL_NS });
       figure.draw();
     };
-    return { open, draw: () => costs(answer), lab: () => transferAddress(OUTAGE, false) };
+    return { open, draw: () => costs(answer), lab: () => transferAddress(OUTAGE, false, '2pc') };
   },
 };
 

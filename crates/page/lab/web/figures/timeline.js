@@ -7,8 +7,9 @@ import { arrow, beside, between, label, line, pill, pillWidth } from './signs.js
 /**
  * @typedef {import('./signs.js').Tone} Tone
  * @typedef {{lane:string, from:number, to:number, text:string, tone:Tone, note?:string}} Bar
- * @typedef {{from:string, to:string, sent:number, arrives:number, text?:string, tone:Tone}} Arrow
- * @typedef {{lane:string, t:number, text:string, tone:Tone, down?:number}} Mark `down` moves it off its lane
+ * @typedef {{from:string, to:string, sent:number, arrives:number, text?:string, tone:Tone, id?:string}} Arrow
+ * @typedef {{lane:string, t:number, text:string, tone:Tone, down?:number, id?:string}} Mark `down` moves it
+ *   off its lane. An `id` makes it a target for the reader's faults
  * @typedef {object} Timeline
  * @property {Record<string, number>} lanes their heights, by name
  * @property {number} from
@@ -37,7 +38,7 @@ export function timeline(plan, now, width) {
   const drawLane = (/** @type {string} */ name) =>
     s(
       'g',
-      {},
+      { 'data-target': name },
       line(at(name, plan.from), at(name, plan.to), 'muted', 'faint'),
       label({ x: 0, y: lanes[name] }, name, 'strong start', name),
     );
@@ -49,14 +50,14 @@ export function timeline(plan, now, width) {
     const fits = length + 12 >= pillWidth(text) || now >= to;
     return s(
       'g',
-      { class: 'span', 'data-tone': tone },
+      { class: 'span', 'data-tone': tone, 'data-target': lane },
       s('rect', { x: start.x, y: start.y - BAR_HEIGHT / 2, width: length, height: BAR_HEIGHT, rx: 5 }),
       fits && label(middle, text, 'on-span'),
       fits && !!note && label(beside(middle, 0, -BAR_HEIGHT / 2 - 10), note, 'small', 'muted'),
     );
   };
 
-  const drawArrow = (/** @type {Arrow} */ { from, to, sent, arrives, text, tone }) => {
+  const drawArrow = (/** @type {Arrow} */ { from, to, sent, arrives, text, tone, id }) => {
     const direction = Math.sign(lanes[to] - lanes[from]);
     const clearance = (/** @type {string} */ lane) =>
       direction * (bars.some((bar) => bar.lane === lane) ? BAR_HEIGHT / 2 : 2);
@@ -65,15 +66,15 @@ export function timeline(plan, now, width) {
     const share = now >= arrives ? 1 : (now - sent) / (arrives - sent);
     return s(
       'g',
-      {},
+      { 'data-target': id },
       arrow(start, between(start, end, Math.max(0.01, share)), tone),
       !!text && share >= 0.5 && label(between(start, end, 0.45), text, 'small strong', tone),
     );
   };
 
-  const drawMark = (/** @type {Mark} */ { lane, t, text, tone, down = 0 }) => {
+  const drawMark = (/** @type {Mark} */ { lane, t, text, tone, down = 0, id }) => {
     const middle = Math.min(x(t), width - pillWidth(text) / 2 - 1);
-    return pill({ x: middle, y: lanes[lane] + down }, text, tone, 'solid');
+    return s('g', { 'data-target': id }, pill({ x: middle, y: lanes[lane] + down }, text, tone, 'solid'));
   };
 
   return s(

@@ -2,9 +2,19 @@
 /** Figures about Ann's transfer to Bob, with each way to commit it. Plans have times in milliseconds. */
 
 import { Ladder, withoutSilence } from '../transfer/ladder.js';
-import { messagesOf, record, replicationOf, spansOf, transferAddress } from '../transfer/recording.js';
+import {
+  WHO,
+  hasCoordinator,
+  messagesOf,
+  outcomeOf,
+  record,
+  replicationOf,
+  spansOf,
+  transferAddress,
+  withoutRetries,
+} from '../transfer/recording.js';
 import { MS } from './simulation.js';
-import { narrate, story } from './story.js';
+import { narrate, narrateChanges, story } from './story.js';
 
 /**
  * @typedef {import('../transfer/recording.js').Fault} Fault
@@ -29,6 +39,23 @@ const HEIGHT = 250;
 /** @type {Fault} */ const CRASH = { at: 88 * MS, kind: 'crash', whom: 'c' };
 /** @type {Fault} */ const RESTART = { at: 400 * MS, kind: 'start', whom: 'c' };
 /** @type {Fault} */ const CUT = { at: 110 * MS, kind: 'cut', whom: 'b2' };
+
+/** Time for which a variation runs after its last fault, so that all timeouts have their effect. */
+const AFTER_NS = 1600 * MS;
+/** Until this time, the axis of a variation is always the same, so that a fault follows the slider. */
+const STEADY_NS = 180 * MS;
+/** Width of the rest of that axis, as a share of its steady part. */
+const REST = 0.7;
+
+/**
+ * Returns a slider that moves the first fault of a figure.
+ * @param {string} invite @param {string} what @param {Fault} fault @returns {import('./moment.js').Moment}
+ */
+function moving(invite, what, { at }) {
+  const start = at / MS;
+  return { invite, says: (ms) => `${what} at ${ms} ms`, min: start - 80, max: start + 60, step: 4, start };
+}
+const CRASHING = moving('Drag to crash it at any moment', 'The coordinator crashes', CRASH);
 
 /** @param {State} state */
 const isPaid = ({ a, b, locked }) => a === 0 && b === 200 && !locked.length;
@@ -67,8 +94,12 @@ export const NO_PROTOCOL = story({
   height: HEIGHT,
   question: {
     ask: 'If bank 2 refuses, where is the $100?',
-    answers: ['with Ann', 'with Bob', 'nowhere'],
     right: 'nowhere',
+    replies: {
+      'with Ann': 'after a refusal, nobody undoes her debit.',
+      'with Bob': 'he gets it only if bank 2 accepts.',
+      nowhere: 'a refusal leaves the debit without its credit.',
+    },
   },
   choices: [
     transfer('Bank 2 refuses', { protocol: 'none', refused: true, opens: 84, ends: 170 }, [
@@ -126,10 +157,15 @@ export const TWO_PHASE_COMMIT = story({
 
 export const BLOCKING = story({
   height: HEIGHT,
+  moment: CRASHING,
   question: {
     ask: 'What can the banks do without it?',
-    answers: ['commit', 'abort', 'only wait'],
     right: 'only wait',
+    replies: {
+      commit: 'the coordinator may have decided to abort.',
+      abort: 'the coordinator may have decided to commit.',
+      'only wait': 'a bank that has voted yes may not decide alone.',
+    },
   },
   choices: [
     transfer('Crash it', { protocol: '2pc', faults: [CRASH], opens: 85, ends: 800 }, [
@@ -151,6 +187,7 @@ export const BLOCKING = story({
 
 export const THREE_PHASE_COMMIT = story({
   height: HEIGHT,
+  moment: CRASHING,
   choices: [
     transfer('Crash the coordinator', { protocol: '3pc', faults: [CRASH], opens: 85, ends: 950 }, [
       IN_DOUBT,
@@ -176,7 +213,16 @@ export const THREE_PHASE_COMMIT = story({
 
 export const SPLIT_DECISION = story({
   height: HEIGHT,
-  question: { ask: 'Under 3PC, what will bank 2 do?', answers: ['wait', 'commit', 'abort'], right: 'abort' },
+  moment: moving('Drag to cut it off at any moment', 'Bank 2 is cut off', CUT),
+  question: {
+    ask: 'Under 3PC, what will bank 2 do?',
+    right: 'abort',
+    replies: {
+      wait: 'that is 2PC. Under 3PC, a bank that is alone decides.',
+      commit: 'under 3PC, it commits only if it has seen pre-commit.',
+      abort: 'under 3PC, a lone bank without pre-commit aborts.',
+    },
+  },
   choices: [
     transfer('Cut it off under 3PC', { protocol: '3pc', faults: [CUT], opens: 84, ends: 1600 }, [
       IN_DOUBT,
@@ -275,14 +321,19 @@ export const REPLICATED_COORDINATOR = story({
   ],
 });
 
-/** @param {string} label @param {Plan} plan @param {Captions} captions */
-function transfer(label, { protocol, faults = [], refused = false, opens, ends }, captions) {
-  const load = async () => {
-    const until = ends * MS;
+/**
+ * @param {string} label @param {Plan} plan @param {Captions} captions
+ * @returns {import('./story.js').Choice}
+ */
+function transfer(label, plan, captions) {
+  const { protocol, refused = false, opens } = plan;
+  const load = async (/** @type {import('./story.js').Changes=} */ changes) => {
+    const faults = changes ? changed(plan.faults ?? [], changes) : (plan.faults ?? []);
+    const until = changes ? Math.max(0, ...faults.map(({ at }) => at)) + AFTER_NS : plan.ends * MS;
     const { recordings } = await record({ faults, refused, until, only: protocol });
     const [{ recording }] = recordings;
     // With three coordinators, retries and the banks' questions would hide everything else.
-    if (protocol === '2pc-replicated') recording.events = recording.events.filter(isEssential);
+    if (protocol === '2pc-replicated' && !changes) recording.events = recording.events.filter(isEssential);
 
     const events = [...recording.events, ...replicationOf(recording)];
     const spans = spansOf(recording, until);
@@ -296,26 +347,63 @@ function transfer(label, { protocol, faults = [], refused = false, opens, ends }
         ),
     });
 
-    const messages = messagesOf(recording);
-    const knots = withoutSilence(messages, until);
+    const isCrowded = changes || protocol === '3pc';
+    const messages = isCrowded ? withoutRetries(messagesOf(recording)) : messagesOf(recording);
+    const knots = changes ? steadyKnots(messages, until) : withoutSilence(messages, until);
     /** @type {Ladder|undefined} */ let ladder;
     /** @type {import('./story.js').Run['draw']} */
-    const draw = (t, { width, height }) => {
-      if (ladder?.layout.width !== width) ladder = new Ladder(recording, { width, height, knots });
+    const draw = (t, { width, height }, inject) => {
+      if (ladder?.layout.width !== width)
+        ladder = new Ladder(recording, { width, height, knots, messages, inject });
       ladder.moveTo(t);
       return ladder.box;
     };
 
-    const changes = [...events, ...spans].map((one) => one.t);
-    const times = [opens * MS, ...changes, ...messages.map((one) => one.at), until];
-    const told = narrate(
-      times.filter((t) => t >= opens * MS && t <= until),
-      stateAt,
-      captions,
-    );
-    return { ...told, draw, lab: transferAddress(faults, refused) };
+    const outcome = outcomeOf(recording, until);
+    const kind = outcome.kind === 'good' && !isPaid(stateAt(until)) ? 'none' : outcome.kind;
+    const all = [...[...events, ...spans].map((one) => one.t), ...messages.map((one) => one.at), until];
+    const times = all.filter((t) => t <= until);
+    const told = changes
+      ? narrateChanges(times, changes, { kind, says: outcome.says })
+      : narrate([opens * MS, ...times.filter((t) => t >= opens * MS)], stateAt, captions);
+    const faultsAt = (/** @type {number} */ t) => faultsOf(recording, faults, t);
+    return { ...told, draw, faultsAt, lab: transferAddress(faults, refused, protocol), inLab: outcome.says };
   };
   return { label, load };
+}
+
+/** Returns the faults of a variation. @param {Fault[]} told @param {import('./story.js').Changes} changes */
+function changed(told, { faults, moment, isChosen }) {
+  const moved = told.map((fault, i) => (i || moment === undefined ? fault : { ...fault, at: moment * MS }));
+  return [...(isChosen ? moved : []), ...faults.map(({ action }) => /** @type {Fault} */ (action))];
+}
+
+/**
+ * Returns the faults that the reader can add to others.
+ * @param {import('../transfer/recording.js').Recording} recording @param {Fault[]} others @param {number} t
+ * @returns {import('./story.js').Fault[]}
+ */
+function faultsOf(recording, others, t) {
+  const at = Math.ceil(t / MS) * MS;
+  const latest = (/** @type {(fault:Fault) => boolean} */ is) =>
+    others.toSorted((a, b) => a.at - b.at).findLast((fault) => fault.at <= t && is(fault))?.kind;
+  const banks = recording.machines.filter(([, part]) => part === 'bank').map(([id]) => id);
+  return /** @type {Fault['whom'][]} */ (['c', ...banks]).flatMap((whom) => {
+    const name = whom !== 'c' || hasCoordinator(recording) ? WHO[whom] : 'the client';
+    const isDown = latest((one) => one.whom === whom && /crash|start/.test(one.kind)) === 'crash';
+    const isCut = latest((one) => one.kind === 'heal' || (one.whom === whom && one.kind === 'cut')) === 'cut';
+    return [
+      isDown ? ['start', `Restart ${name}`] : ['crash', `Crash ${name}`],
+      isCut ? ['heal', 'Heal the network'] : ['cut', `Cut ${name} off`],
+    ].map(([kind, label]) => ({ t: at, target: whom, label, action: { at, kind, whom } }));
+  });
+}
+
+/** @param {import('../transfer/recording.js').Message[]} messages @param {number} until */
+function steadyKnots(messages, until) {
+  const knots = withoutSilence([{ t: 0, at: STEADY_NS, name: '' }, ...messages], until);
+  const scale = (REST * STEADY_NS) / (knots[knots.length - 1][1] - STEADY_NS);
+  return knots.map(([t, x]) => [t, t > STEADY_NS ? STEADY_NS + (x - STEADY_NS) * scale : x]);
 }
 
 /** @param {Event} e @param {number} at @param {Event[]} all */

@@ -16,10 +16,10 @@ const UNTIL_MS = 1600;
 const FAULTS_MAX = 8;
 
 export class Bank {
-  /** @param {HTMLElement} box @param {Goal} goal @param {import('./challenges.js').Callbacks} callbacks */
-  constructor(box, goal, callbacks) {
+  /** @param {HTMLElement} box @param {Goal} goal @param {import('./challenges.js').Report} report */
+  constructor(box, goal, report) {
     this.goal = goal;
-    this.callbacks = callbacks;
+    this.report = report;
     /** @type {Fault[]} */ this.faults = [];
     /** @type {import('../transfer/recording.js').Recording|null} */ this.recording = null;
 
@@ -44,13 +44,12 @@ export class Bank {
 
     this.recording = answer.recordings[0].recording;
     const ladder = this.#draw();
-    if (!ladder || !faults.length || !isWon) return;
-    if (isWon(ladder)) this.callbacks.done();
-    else this.callbacks.announce('Not yet. Add another fault, or start again.');
+    if (!ladder || !faults.length || !isWon) this.report('open', faults);
+    else this.report(isWon(ladder) ? 'won' : 'missed', faults);
   }
 
   lab() {
-    return transferAddress(this.faults, false);
+    return transferAddress(this.faults, false, this.goal.protocol);
   }
 
   /** @param {Fault} fault */

@@ -1,10 +1,11 @@
 // @ts-check
 /** Seven challenges, each with a goal that the simulator or the checker recognises. */
 
-import { threeNodes } from '../data/script.js';
+import { powerCut, threeNodes } from '../data/script.js';
+import { leaderOf } from '../data/view.js';
 import { Bank } from './bank.js';
 import { Game } from './game.js';
-import { Run } from './run.js';
+import { Run, WAIT, crash, restart } from './run.js';
 
 /**
  * @typedef {{id:string, title:string, goal:string, parts:Part[]}} Challenge
@@ -15,9 +16,14 @@ import { Run } from './run.js';
  * @property {string} [todo] where it can
  * @property {string[]} [hints] shown one by one on request
  * @property {string} why
- * @property {(box:HTMLElement, callbacks:Callbacks) => Picture} picture
- * @typedef {{done:() => void, announce:(text:string) => void}} Callbacks
- * @typedef {{open:() => Promise<void>, stop?:() => void, lab?:() => string}} Picture
+ * @property {(box:HTMLElement, report:Report) => Picture} picture
+ * @typedef {{open:(moves?:any[]) => Promise<void>, stop?:() => void, lab?:() => string}} Picture
+ */
+/**
+ * Tells where the reader's moves have led. After `missed`, the goal is not reached yet, and after `lost` it
+ * cannot be. `open` of the picture shows the same moves again.
+ * @typedef {(standing:Standing, moves:unknown[]) => void} Report
+ * @typedef {'open'|'missed'|'lost'|'won'} Standing
  */
 /** @typedef {import('./run.js').Plan} RunPlan @typedef {import('./run.js').View} View */
 /** @typedef {import('../data/trace.js').Trace} Trace */
@@ -25,8 +31,6 @@ import { Run } from './run.js';
 /** @param {string} protocol @param {string} lines */
 const cluster = (protocol, lines) => `${threeNodes(protocol, 3)}${lines}`;
 const ONE_WRITE = 'at 700ms put Ann $100 on n1\n';
-/** The hints promise that an entry which is only in memory is lost. */
-const POWER_CUT = 'disk all lose-unsynced; crash all';
 
 /**
  * A cluster that the reader breaks.
@@ -44,14 +48,14 @@ function playground(script, verbs, broken = () => null, more = {}) {
     at: 1.2,
     logs: true,
     topics: ['commits'],
-    verbs: (v) => [...verbs(v), { label: 'Wait' }],
+    verbs: (v) => [...verbs(v), WAIT],
     until: (trace, now) => {
       const t = broken(trace);
       return t === null ? null : Math.max(t, now);
     },
     ...more,
   };
-  return (box, { done }) => new Run(box, plan, done);
+  return (box, report) => new Run(box, plan, report);
 }
 
 /**
@@ -65,32 +69,52 @@ const breaks = (promise) => (trace) =>
 /** End of the last read, if the clients' history is not linearizable. @param {Trace} trace */
 function staleRead(trace) {
   if (trace.header.verdict.linearizable !== 'no') return null;
-  return trace.events().findLast((e) => e.k === 'op' && e.phase === 'ok' && e.f === 'get')?.t ?? null;
+  return trace.events().findLast((e) => e.k === 'op' && e.phase === 'ok' && e.f === 'get')?.t ?? 0;
 }
 
 /** While $200 is written, the disks of n2 and n3 are slow. */
-const SLOW_WRITE = 'disk n2 stall 1s; disk n3 stall 1s; put Ann $200 on n1';
+const SLOW_WRITE = 'disk n2 stall 2s; disk n3 stall 2s; put Ann $200 on n1';
 
 /** @param {View} v */
 function power(v) {
   const verbs = [{ label: 'Write $200', line: SLOW_WRITE }];
-  if (v.nodes.some((n) => n.up)) verbs.push({ label: 'Cut the power of all', line: POWER_CUT });
+  if (v.nodes.some((n) => n.up))
+    verbs.push({ label: 'Cut the power of all', line: powerCut('all').join('; ') });
   if (v.nodes.some((n) => !n.up)) verbs.push({ label: 'Restart n2 and n3', line: 'restart n2; restart n3' });
   return verbs;
 }
 
+/** An isolated leader gets a slow clock, so that it does not resign before the reader acts. */
+const CUT = { label: 'Cut n1 off', line: 'isolate n1; clock n1 rate 0.1' };
+const HEAL = { label: 'Heal the network', line: 'heal; clock n1 rate 1' };
+const WRITE = { label: 'Write $200 at n2', line: 'put Ann $200 on n2' };
+const READ = { label: 'Read at n1', line: 'get Ann on n1' };
+const CROWN = { label: 'Let n1 lead', line: 'transfer n1' };
+
+/** @param {View} v */
+function network(v) {
+  const isReplaced = !v.cuts.size && (leaderOf(v)?.id ?? 'n1') !== 'n1';
+  return [v.cuts.size ? HEAL : CUT, WRITE, READ, ...(isReplaced ? [CROWN] : [])];
+}
+
+/** Returns the moves that restart all crashed nodes. @param {View} v */
+const restarts = (v) => v.nodes.filter((n) => !n.up).map((n) => restart(n.id));
+
 /**
- * Faults of the network. An isolated leader gets a slow clock, so that it does not resign before the reader
- * acts.
+ * n1 must read while it leads and lacks the $200. If it leads no longer, it has to lead again.
  * @param {View} v
  */
-function network(v) {
-  const cut = { label: 'Cut n1 off', line: 'isolate n1; clock n1 rate 0.1' },
-    heal = { label: 'Heal the network', line: 'heal; clock n1 rate 1' };
+function waysToStaleRead(v) {
+  const before = [...restarts(v), ...(v.cuts.size ? [] : [CUT])];
+  const healed = [...restarts(v), ...(v.cuts.size ? [HEAL] : []), WAIT, WAIT];
+  const rest = [WRITE, WAIT, READ];
   return [
-    v.cuts.size ? heal : cut,
-    { label: 'Write $200 at n2', line: 'put Ann $200 on n2' },
-    { label: 'Read at n1', line: 'get Ann on n1' },
+    [...before, ...rest],
+    [READ],
+    [...before, READ],
+    [...before, WRITE, READ],
+    [...healed, CUT, ...rest],
+    [...healed, CROWN, CUT, ...rest],
   ];
 }
 
@@ -101,7 +125,27 @@ at 640ms clock n1 rate 0.5
 `;
 
 /** n2 no longer waits for n1 when n3 asks it. */
-const votes = () => [{ label: 'Let n3 ask for votes', line: 'clock n2 jump 250ms; timeout n3' }];
+const ASK = { label: 'Let n3 ask for votes', line: 'clock n2 jump 250ms; timeout n3' };
+const votes = () => [ASK];
+
+/**
+ * n2 must forget its vote before n3 asks for it. A crash of n3 keeps it from asking too early.
+ * @param {View} v
+ */
+function waysToTwoLeaders(v) {
+  const [n2, n3] = ['n2', 'n3'].map((id) => (v.byId.get(id)?.up ? [crash(id), restart(id)] : [restart(id)]));
+  const orders = [
+    restarts(v).filter(({ label }) => !label.endsWith('n1')),
+    n2,
+    [...n2, ...n3],
+    [...n3, ...n2],
+  ];
+  return [...orders, [...n3.slice(0, -1), ...n2, restart('n3')]].flatMap((way) => [
+    [...way, ASK],
+    [...way, WAIT, ASK],
+  ]);
+}
+
 /** Time passes slowly, so that n1 still leads after some actions. @type {Partial<RunPlan>} */
 const SLOWLY = { from: 0.64, at: 0.645, turn: 0.12, topics: ['election'], logs: false };
 
@@ -110,7 +154,7 @@ const SLOWLY = { from: 0.64, at: 0.645, turn: 0.12, topics: ['election'], logs: 
  * @param {string} protocol @param {import('./bank.js').Goal['isWon']} [isWon]
  * @returns {Part['picture']}
  */
-const bank = (protocol, isWon) => (box, callbacks) => new Bank(box, { protocol, isWon }, callbacks);
+const bank = (protocol, isWon) => (box, report) => new Bank(box, { protocol, isWon }, report);
 
 /** @type {Challenge[]} */
 export const CHALLENGES = [
@@ -184,12 +228,10 @@ export const CHALLENGES = [
           'n3 needs one more vote, from a node that believes it has not voted.',
           'Click n2 to crash it, and again to restart it. Then let n3 ask for votes.',
         ],
-        picture: playground(
-          cluster('raft/vote_forgotten', TWO_LEADERS),
-          votes,
-          breaks(/election safety/),
-          SLOWLY,
-        ),
+        picture: playground(cluster('raft/vote_forgotten', TWO_LEADERS), votes, breaks(/election safety/), {
+          ...SLOWLY,
+          ways: waysToTwoLeaders,
+        }),
         why: 'The node voted again in the same term, and both candidates had a majority.',
       },
     ],
@@ -207,7 +249,7 @@ export const CHALLENGES = [
           'A value is fixed when a majority has accepted it. Hold back such an Accept.',
           'Let the other proposer time out, and deliver its Prepare first. Then the Accept is refused.',
         ],
-        picture: (box, { done }) => new Game(box, 30, done),
+        picture: (box, report) => new Game(box, 30, report),
         why: `There is always a next move that keeps both results possible. Real networks do not choose it
             every time.`,
       },
@@ -241,7 +283,10 @@ export const CHALLENGES = [
           'A leader that hears nothing does not know that it was replaced.',
           'Cut n1 off. Write $200 at n2, and wait for the answer. Then read the balance at n1.',
         ],
-        picture: playground(cluster('raft/read_unconfirmed', ONE_WRITE), network, staleRead, { turn: 0.8 }),
+        picture: playground(cluster('raft/read_unconfirmed', ONE_WRITE), network, staleRead, {
+          turn: 0.8,
+          ways: waysToStaleRead,
+        }),
         why: `n1 answered from its own copy. It did not ask whether it still leads, and $200 was already
           done.`,
       },
@@ -294,7 +339,7 @@ export const CHALLENGES = [
           answers: [
             'The coordinator cannot crash',
             'Bank 2 pays first',
-            'A bank that has voted yes can still commit or abort',
+            'A bank that has voted yes waits for the decision',
           ],
           right: 2,
         },

@@ -13,11 +13,11 @@ export class Game {
    * @param {HTMLElement} box
    * @param {number} goal messages to deliver while both decisions stay possible. Timeouts do not count,
    *   because a node that only retries would reach any number
-   * @param {() => void} done
+   * @param {import('./challenges.js').Report} report
    */
-  constructor(box, goal, done) {
+  constructor(box, goal, report) {
     this.goal = goal;
-    this.done = done;
+    this.report = report;
     /** @type {string[]} */ this.steps = [];
     /** The last configurations, by their schedules. @type {Map<string, View>} */ this.path = new Map();
     this.asked = 0;
@@ -56,7 +56,9 @@ export class Game {
     this.steps = steps;
     this.path = path;
     this.#draw();
-    if (path.get(steps.join())?.mark === 'bivalent' && this.#delivered() >= this.goal) this.done();
+    const mark = path.get(steps.join())?.mark;
+    if (mark === 'zero' || mark === 'one') this.report('lost', steps);
+    else this.report(mark === 'bivalent' && this.#delivered() >= this.goal ? 'won' : 'open', steps);
   }
 
   #delivered() {

@@ -3,7 +3,8 @@
 
 import { installation } from '../data/ask.js';
 import { THREE_NODES } from '../data/script.js';
-import { leaderOf, view } from '../data/view.js';
+import { leaderOf } from '../data/view.js';
+import { list } from '../data/words.js';
 import { h, put } from '../shell/dom.js';
 import { Run } from './run.js';
 
@@ -20,6 +21,8 @@ const PLAN = {
   inside: (n) => (n.committed ? balance(n.log.filter(([index]) => index <= n.committed)) : '…'),
   until: elected,
 };
+
+const CLICK_LEADER = 'Click the leader to crash it.';
 
 /** The view that was drawn while the page loaded. @type {Picture|null} */ let early = null;
 
@@ -40,7 +43,7 @@ export function drawLanding(box) {
 /** @param {HTMLElement} box */
 function draw(box) {
   const place = h('div', { class: 'picture' });
-  const todo = h('p', { class: 'landing-todo', role: 'status', text: 'Click the leader to crash it.' });
+  const todo = h('p', { class: 'landing-todo', role: 'status', text: CLICK_LEADER });
   box.replaceChildren(
     h(
       'div',
@@ -56,11 +59,19 @@ function draw(box) {
     ),
   );
 
-  return new Run(place, PLAN, (trace, t) => {
-    const leader = leaderOf(view(trace, elected(trace, t) ?? t));
-    const fate = balance(leader?.log ?? []) === '$100' ? 'survived' : 'was lost in';
-    put(todo, { text: `Ann’s $100 ${fate} the election. Click any node to crash or restart it.` });
-  });
+  return new Run(place, { ...PLAN, onFrame: (v) => put(todo, { text: advice(v) }) });
+}
+
+/** Says what the visitor can do now. @param {import('../data/view.js').View} v */
+function advice(v) {
+  const leader = leaderOf(v);
+  const down = v.nodes.filter((n) => !n.up).map((n) => n.id);
+  if (v.nodes.length - down.length < v.quorum)
+    return `A leader needs two of the three nodes, but ${list(down)} are down. Click one to restart it.`;
+  if (!leader) return 'There is no leader. Watch the others elect one.';
+  if (leader.epoch === 1) return CLICK_LEADER;
+  const fate = balance(leader.log) === '$100' ? 'survived' : 'was lost in';
+  return `Ann’s $100 ${fate} the election. Click any node to crash or restart it.`;
 }
 
 /** @param {import('../data/trace.js').NodeState['log']} log */

@@ -1,7 +1,7 @@
 // @ts-check
 /** A simulated run that the reader can break at any moment. Each action adds lines to its script. */
 
-import { lasting, nanoseconds, simAddress, withLine } from '../data/script.js';
+import { lasting, nanoseconds, powerCut, simAddress, withLine } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { view } from '../data/view.js';
 import { scriptTime, summary } from '../data/words.js';
@@ -15,6 +15,7 @@ import { Narration } from './captions.js';
 /** @typedef {import('../data/view.js').View} View @typedef {import('../data/view.js').NodeView} NodeView */
 /**
  * @typedef {{label:string, line?:string}} Verb adds actions to the script, separated by semicolons
+ * @typedef {Verb & {t:number}} Move
  * @typedef {object} Plan
  * @property {string} script
  * @property {number} from start of the first play, in seconds of the run
@@ -27,6 +28,8 @@ import { Narration } from './captions.js';
  * @property {number} [turn] seconds that play after an action that does not reach the goal
  * @property {(trace:Trace, t:number) => number|null} until moment at which the goal is reached after an
  *   action at `t`; null if it is not
+ * @property {(v:View) => Verb[][]} [ways] all that may still lead to the goal, if it can get out of reach
+ * @property {(v:View) => void} [onFrame]
  */
 
 const TURN = 1.2;
@@ -39,14 +42,20 @@ const HEARTBEAT_SPEED = 0.07e6;
 /** Simulations that end within this time show no notice. */
 const QUIET_MS = 500;
 
+/** @type {Verb} */ export const WAIT = { label: 'Wait' };
+/** @param {string} id @returns {Verb} */
+export const crash = (id) => ({ label: `crash ${id}`, line: powerCut(id).join('; ') });
+/** @param {string} id @returns {Verb} */
+export const restart = (id) => ({ label: `restart ${id}`, line: `restart ${id}` });
+
 export class Run {
-  /** @param {HTMLElement} box @param {Plan} plan @param {(trace:Trace, t:number) => void} done */
-  constructor(box, plan, done) {
+  /** @param {HTMLElement} box @param {Plan} plan @param {import('./challenges.js').Report} [report] */
+  constructor(box, plan, report = () => {}) {
     this.box = box;
     this.plan = plan;
-    this.done = done;
+    this.report = report;
     /** @type {Narration|null} */ this.run = null;
-    /** The reader's lines in the shown run. @type {{t:number, line:string}[]} */ this.actions = [];
+    /** The reader's moves in the shown run. @type {Move[]} */ this.moves = [];
     /** Number of the latest request. The answers to earlier ones are ignored. */ this.asked = 0;
 
     const says = h('p', { class: 'run-says', role: 'status' });
@@ -54,9 +63,9 @@ export class Run {
     this.player = new Player((t) => this.#draw(t), says, speed);
     const node = (/** @type {string} */ id) => {
       tip(null);
-      this.#act(this.#crashOrRestart(id));
+      this.#act(this.#click(id));
     };
-    const gestures = { node, nodeVerb: (/** @type {string} */ id) => this.#crashOrRestart(id), tip };
+    const gestures = { node, nodeVerb: (/** @type {string} */ id) => this.#click(id).label, tip };
     this.cluster = new Cluster(h('div', { class: 'ring-box' }), gestures, plan.inside);
     this.logs = plan.logs ? new Logs(4) : null;
     this.verbs = h('div', { class: 'verb-list run-verbs' });
@@ -67,12 +76,26 @@ export class Run {
     );
   }
 
-  /** Plays the first part, and stops at the interesting moment. */
-  async open() {
-    const { script, from, at } = this.plan;
-    if (!(await this.#load(script))) return;
-    this.actions = [];
-    this.#play(from * 1e9, at * 1e9);
+  /**
+   * Plays the effect of the last move. Without one, plays the first part, and stops at the interesting
+   * moment.
+   * @param {Move[]} [moves]
+   */
+  async open(moves = []) {
+    const { plan } = this;
+    const trace = await this.#load(scriptOf(plan, moves));
+    if (!trace) return;
+    this.moves = moves;
+    put(this.box, { 'data-way': null });
+
+    const now = moves.at(-1)?.t;
+    const won = now === undefined ? null : plan.until(trace, now);
+    if (won !== null) return this.#play(Number(now), won, () => this.report('won', moves));
+
+    this.report('open', moves);
+    if (now === undefined) return this.#play(plan.from * 1e9, plan.at * 1e9);
+    const end = now + turnOf(plan);
+    this.#play(now, end, () => this.#lookAhead(view(trace, end)).catch((error) => toast(error.message)));
   }
 
   stop() {
@@ -107,29 +130,28 @@ export class Run {
   }
 
   /** @param {string} id */
-  #crashOrRestart(id) {
-    const isUp = !this.run || view(this.run.trace, this.player.t).byId.get(id)?.up;
-    return `${isUp ? 'crash' : 'restart'} ${id}`;
+  #click(id) {
+    return !this.run || view(this.run.trace, this.player.t).byId.get(id)?.up ? crash(id) : restart(id);
   }
 
-  /**
-   * Runs the script again with actions at the shown moment, and plays their effect.
-   * @param {string} [line]
-   */
-  async #act(line) {
-    const { plan } = this;
-    const time = scriptTime(this.player.t);
-    const now = Math.round(nanoseconds(time));
-    const added = (line?.split('; ') ?? []).map((one) => ({ t: now, line: `at ${time} ${one}` }));
-    const actions = [...this.actions.filter(({ t }) => t <= now), ...added];
-    const script = actions.reduce((text, action) => withLine(text, action.line), plan.script);
+  /** Makes a move at the shown moment, instead of all later ones. @param {Verb} verb */
+  #act(verb) {
+    const t = Math.round(nanoseconds(scriptTime(this.player.t)));
+    return this.open([...this.moves.filter((move) => move.t <= t), { ...verb, t }]);
+  }
 
-    const trace = await this.#load(lasting(script, now + AFTER_NS));
-    if (!trace) return;
-    this.actions = actions;
-    const end = plan.until(trace, now);
-    if (end === null) this.#play(now, now + (plan.turn ?? TURN) * 1e9);
-    else this.#play(now, end, () => this.done(trace, now));
+  /** Simulates each remaining way to the goal, and reports a dead end if none reaches it. @param {View} v */
+  async #lookAhead(v) {
+    const { plan, moves, asked } = this;
+    if (!plan.ways) return;
+    for (const way of plan.ways(v)) {
+      const more = way.map((verb, i) => ({ ...verb, t: v.t + i * turnOf(plan) }));
+      const trace = await Trace.run(scriptOf(plan, [...moves, ...more]));
+      if (asked !== this.asked) return;
+      if (plan.until(trace, v.t) === null) continue;
+      return put(this.box, { 'data-way': way.map(({ label }) => label).join('; ') });
+    }
+    this.report('lost', moves);
   }
 
   /**
@@ -153,7 +175,7 @@ export class Run {
         then?.();
         if (!goesOn) return;
         if (end < trace.until) this.#play(end, trace.until);
-        else if (end < ENDLESS_NS_MAX) this.#act();
+        else if (end < ENDLESS_NS_MAX) this.#act(WAIT);
         else this.open();
       },
     );
@@ -168,7 +190,7 @@ export class Run {
 
     const button = (/** @type {string} */ text, /** @type {() => void} */ onclick) =>
       h('button', { type: 'button', class: 'verb', text, onclick });
-    const verbs = plan.verbs?.(v).map(({ label, line }) => button(label, () => this.#act(line)));
+    const verbs = plan.verbs?.(v).map((verb) => button(verb.label, () => this.#act(verb)));
     if (verbs)
       update(
         this.verbs,
@@ -183,9 +205,24 @@ export class Run {
       count: (n) => countOf(n, run, t),
       requests: run.requests.filter((request) => request.t >= plan.from * 1e9),
     });
+    plan.onFrame?.(v);
     this.box.classList.toggle('broken', player.caption.textContent.includes('Broken: '));
     this.box.dataset.t = String(Math.round(t));
   }
+}
+
+/** Returns the time that plays after a move, in nanoseconds. @param {Plan} plan */
+function turnOf({ turn = TURN }) {
+  return Math.round(turn * 1e9);
+}
+
+/** @param {Plan} plan @param {Move[]} moves */
+function scriptOf({ script }, moves) {
+  const lines = moves.flatMap(
+    ({ t, line }) => line?.split('; ').map((one) => `at ${scriptTime(t)} ${one}`) ?? [],
+  );
+  const last = moves.at(-1);
+  return last ? lasting(lines.reduce(withLine, script), last.t + AFTER_NS) : script;
 }
 
 /**

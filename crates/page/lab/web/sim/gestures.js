@@ -42,8 +42,8 @@ export function nodeMenu({ v, forkable, line, inspect }, id) {
   add('Stall for 500 ms', `disk ${id} stall 500ms`);
   add('Fill up', `disk ${id} full`);
   add('End all disk faults', `disk ${id} clear`);
-  add('Crash and lose unsynced writes', `disk ${id} lose-unsynced`);
-  add('Crash during a write', `disk ${id} tear`, 'the last write is incomplete');
+  add('Lose unsynced writes', `disk ${id} lose-unsynced`, 'in its next crash');
+  add('Tear a write', `disk ${id} tear`, 'its next crash leaves the last write incomplete');
   add('Flip a stored bit', `disk ${id} rot`);
   add('Erase the disk', `disk ${id} wipe`);
   return items;

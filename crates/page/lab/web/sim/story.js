@@ -19,6 +19,7 @@ import {
   epochWord,
   list,
   sentence,
+  violated,
   withOwnEpochs,
 } from '../data/words.js';
 
@@ -151,16 +152,7 @@ export class Story {
     const { verdict, script, protocol } = trace.header,
       first = verdict?.violations?.[0],
       isLinearizable = verdict?.linearizable !== 'no';
-    const title = !verdict?.safe
-      ? `${sentence(first?.promise ?? 'linearizability')} is violated`
-      : verdict.live === false
-        ? 'The cluster stops accepting writes'
-        : 'The protocol tolerates this fault';
-    const text = !verdict?.safe
-      ? 'These faults are more than the protocol tolerates, so acknowledged data can be lost or outdated.'
-      : verdict.live === false
-        ? 'No committed data is lost. But without a majority, no new write can commit.'
-        : 'All guarantees hold in this run.';
+    const [title, text] = aboutFaults(trace.header, about.fault);
     // The verdict has no time for a stale read. The matrix opens the run at that moment.
     const end = first?.t ?? (about.fault && !isLinearizable ? now : Infinity);
     const steps = timed(script)
@@ -189,7 +181,7 @@ export class Story {
   #schedule(trace, now) {
     const { verdict, protocol } = trace.header,
       [first] = verdict.violations,
-      title = first ? `${sentence(first.promise)} is violated` : 'The invariants hold in this schedule',
+      title = first ? sentence(violated(first)) : 'The invariants hold in this schedule',
       steps = stepsUntil(trace, now).map(({ t, label }) => ({ t, label, isBad: t === first?.t }));
     return [
       this.#eyebrow(trace, 'one schedule'),
@@ -339,6 +331,30 @@ function aboutElection({ lost, at, winner, won }, phase, nodes) {
     'The run ends without a new leader. Committed entries are safe on the disks, but no new write can ' +
       'commit.',
   ];
+}
+
+/**
+ * Title and text for a run under faults.
+ * @param {import('../data/trace.js').Header} header @param {string|null} fault @returns {[string, string]}
+ */
+function aboutFaults({ verdict, counts, protocol }, fault) {
+  if (!verdict?.safe)
+    return [
+      sentence(violated(verdict?.violations?.[0] ?? { promise: 'linearizability' })),
+      'These faults are more than the protocol tolerates, so acknowledged data can be lost or outdated.',
+    ];
+  if (fault?.startsWith('lease-') && !counts.leased_reads)
+    return [
+      'Lease reads are not supported',
+      `${aboutProtocol(protocol)?.name ?? protocol} answers no read from a lease here, so this run says ` +
+        'nothing about the fault.',
+    ];
+  if (verdict.live === false)
+    return [
+      'The cluster stops accepting writes',
+      'No committed data is lost. But without a majority, no new write can commit.',
+    ];
+  return ['The protocol tolerates this fault', 'All guarantees hold in this run.'];
 }
 
 /** Describes replicas with eventual consistency. */

@@ -3,7 +3,7 @@
 
 import { h, update } from '../shell/dom.js';
 import { isSchedule, verdictsAddress } from '../data/script.js';
-import { EVENTUAL, SINGLE, clock, list, sentence, withOwnEpochs } from '../data/words.js';
+import { EVENTUAL, SINGLE, clock, isSafe, list, sentence, violated, withOwnEpochs } from '../data/words.js';
 
 /** Safety of the protocols that have proposals instead of operations. They have no linearizability. */
 const PROPOSED = /** @type {Record<string, string>} */ ({
@@ -46,9 +46,9 @@ function shortForm(header, jump, box) {
     return h('button', { type: 'button', class: kind, onclick }, sign, ` ${text}`);
   };
   const parts = [];
-  if (verdict.safe) parts.push(chip('good', 'safe'));
-  else if (first) parts.push(chip('bad', `${first.promise} violated: show it`, () => jump(first.t)));
-  else parts.push(chip('bad', 'not safe'));
+  if (isSafe(verdict)) parts.push(chip('good', 'safe'));
+  else if (!first) parts.push(chip('bad', 'not safe'));
+  if (first && !verdict.safe) parts.push(chip('bad', `${violated(first)}: show it`, () => jump(first.t)));
   if (hasOperations(header) && verdict.linearizable) parts.push(chip(...linearizable(verdict.linearizable)));
   if (typeof verdict.live === 'boolean')
     parts.push(chip(verdict.live ? 'good' : 'bad', verdict.live ? 'made progress' : 'made no progress'));
@@ -61,7 +61,7 @@ function longForm(trace, jump, forkable) {
     isProposed = !hasOperations(trace.header),
     parts = [h('h2', { text: 'Verdict on this run' }), safety(verdict, protocol)];
   for (const { t, promise, detail } of verdict.violations ?? []) {
-    const text = `${clock(t)}: ${promise} violated. ${sentence(withOwnEpochs(detail ?? '', protocol))}`;
+    const text = `${clock(t)}: ${violated({ promise })}. ${sentence(withOwnEpochs(detail ?? '', protocol))}`;
     parts.push(h('button', { type: 'button', class: 'soft violation', text, onclick: () => jump(t) }));
   }
   if (!isProposed && verdict.linearizable) {
@@ -80,7 +80,9 @@ function longForm(trace, jump, forkable) {
 
 /** @param {any} verdict @param {string} protocol */
 function safety(verdict, protocol) {
-  if (!verdict.safe) return finding('bad', 'A safety property is violated.', '');
+  if (!isSafe(verdict)) return finding('bad', 'A safety property is violated.', '');
+  if (!verdict.safe)
+    return finding('good', 'Safe.', 'Nothing wrong is decided, but the run does not finish.');
   const promises =
     PROPOSED[protocol] ?? (list(verdict.promises ?? []) || 'all safety properties of the protocol');
   return finding('good', 'Safe.', `Checked after every step: ${promises}.`);

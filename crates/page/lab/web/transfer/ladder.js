@@ -12,6 +12,7 @@ import {
   accountsOf,
   hasVotes,
   isWrong,
+  loggedAt,
   machineName,
   messagesOf,
   outcomeOf,
@@ -24,7 +25,8 @@ import {
 /**
  * `knots` are pairs of a time and its position, in any unit; the last one is the end of the recording.
  * `inject` is called when the user clicks a machine's line.
- * @typedef {{width:number, height:number, knots:number[][], inject?:Inject}} Layout
+ * `messages` are those to draw, by default all.
+ * @typedef {{width:number, height:number, knots:number[][], messages?:Message[], inject?:Inject}} Layout
  * @typedef {(whom:'c'|'b1'|'b2', t:number, at:DOMRect) => void} Inject
  */
 /** A band at one moment. The first text that fits is drawn. @typedef {{kind:string, texts:string[]}} Look */
@@ -46,23 +48,24 @@ const CONTENT_LETTERS = 7;
 const TICK_GAP = 58;
 /** A longer time without a message in flight is drawn as wide as this. */
 const SILENCE_NS = 22e6;
+const PRE_COMMIT_STRETCH = 2;
 /** Part of its way after which a lost message ends. */
 const LOST_AT = 0.8;
 const PADLOCK = 'M-5 -1h10v8h-10zM-3 -1v-3a3 3 0 0 1 6 0v3h-1.4v-3a1.6 1.6 0 0 0 -3.2 0v3z';
 
 /**
- * Returns knots that shorten the times without messages.
- * @param {Message[]} messages @param {number} until
+ * Returns knots that shorten the times without messages, and make room for the name of a pre-commit.
+ * @param {Pick<Message, 't'|'at'|'name'>[]} messages @param {number} until
  */
 export function withoutSilence(messages, until) {
   const knots = [[0, 0]];
-  const extend = (/** @type {number} */ to, /** @type {number} */ most) => {
+  const extend = (/** @type {number} */ to, /** @type {number} */ most, stretch = 1) => {
     const [t, x] = knots[knots.length - 1];
-    if (to > t) knots.push([to, x + Math.min(most, to - t)]);
+    if (to > t) knots.push([to, x + Math.min(most, stretch * (to - t))]);
   };
-  for (const { t, at } of [...messages].sort((a, b) => a.t - b.t)) {
+  for (const { t, at, name } of [...messages].sort((a, b) => a.t - b.t)) {
     extend(t, SILENCE_NS);
-    extend(Math.min(at, until), Infinity);
+    extend(Math.min(at, until), Infinity, name === 'pre-commit' ? PRE_COMMIT_STRETCH : 1);
   }
   extend(until, 2 * SILENCE_NS);
   return knots;
@@ -81,7 +84,7 @@ export class Ladder {
     this.rows = rowsOf(recording, height);
     /** Signs and names, with the times at which they appear. @type {[number, Element][]} */ this.signs = [];
     /** Areas that names of messages cover. @type {number[][]} */ this.taken = [];
-    /** Functions that show the balances at the cursor. @type {((span:Span) => void)[]} */ this.readings = [];
+    /** Show the state at the cursor. @type {((span:Span, t:number) => void)[]} */ this.readings = [];
     this.cursor = s('path', { class: 'rung-cursor' });
     this.later = s('rect', { class: 'rung-later', y: 0, height: height - AXIS });
     const ids = recording.machines.map(([id]) => id),
@@ -108,7 +111,7 @@ export class Ladder {
     put(this.later, { x, width: Math.max(0, width - x) });
     put(this.box, { 'aria-label': `At ${duration(t)}, Ann has $${span.a} and Bob has $${span.b}.` });
     for (const [from, sign] of this.signs) put(sign, { 'data-later': from > t });
-    for (const read of this.readings) read(span);
+    for (const read of this.readings) read(span, t);
   }
 
   /** @param {string} id */
@@ -125,6 +128,7 @@ export class Ladder {
       );
     if (!isBank) {
       const text = from < GUTTER ? name.replace('inator', '.') : name;
+      if (this.recording.protocol === '2pc-replicated') return [...this.#replica(id, text), ...lines];
       return [s('text', { x: 0, y, class: 'rung-name', text }), ...lines];
     }
     const accounts = accountsOf(this.recording, id);
@@ -138,6 +142,30 @@ export class Ladder {
       this.#reading(y + 18 * i, one, look, (span) => `${OWNERS[one]} $${span[one]}`),
     );
     return [...this.#band(y, name, look), ...balances, ...lines];
+  }
+
+  /**
+   * A node of a replicated coordinator, with its role and its log at the cursor.
+   * @param {string} id
+   * @param {string} text
+   */
+  #replica(id, text) {
+    const { recording } = this;
+    const y = this.rows[id];
+    const name = s('text', { x: 0, y: y - 7 });
+    const log = s('text', { x: 0, y: y + 7, 'data-log': id });
+    const takeovers = replicationOf(recording).filter((e) => e.kind === 'leads');
+    const logged = loggedAt(recording).get(id) ?? Infinity;
+    const times = timesOf(recording, id, this.until);
+    if (id === recording.asked) this.#sign({ t: 0, kind: 'leads', who: id, what: null });
+    this.readings.push((_, t) => {
+      const isDown = times.findLast(({ from }) => from <= t)?.kind === 'down';
+      const leads = !isDown && id === (takeovers.findLast((e) => e.t <= t)?.who ?? recording.asked);
+      const state = isDown ? 'down' : t >= logged ? 'commit' : 'empty';
+      put(name, { text: leads ? `Leader ${id.slice(1)}` : text, class: `rung-name${leads ? ' leads' : ''}` });
+      put(log, { text: isDown ? 'crashed' : `log: ${state}`, class: `rung-log ${state}` });
+    });
+    return [name, log];
   }
 
   #sum() {
@@ -197,7 +225,7 @@ export class Ladder {
 
   #messages() {
     const { x } = this.scale,
-      messages = messagesOf(this.recording);
+      { messages = messagesOf(this.recording) } = this.layout;
     return messages.map((one) => {
       const [x1, y1] = [x(one.t), this.#edge(one.from)],
         [dx, dy] = [x(one.at) - x1, this.#edge(one.to) - y1],
@@ -226,7 +254,8 @@ export class Ladder {
       isLevel = size <= dx - 4,
       [width, height] = isLevel ? [size, LINE] : [LINE, size * 0.7];
     // Slanted names of crossing messages would cover each other.
-    if (!isLevel && (size > Math.hypot(dx, dy) || name === 'decision?')) return;
+    const isCrammed = name === 'decision?' || (size > Math.hypot(dx, dy) && name !== 'pre-commit');
+    if (!isLevel && isCrammed) return;
     for (const part of isAcross(message) ? [0.25] : isLevel ? [0.5, 0.25] : [0.5]) {
       const [x, y] = [x1 + dx * part, y1 + dy * part],
         overlaps = (/** @type {number[]} */ [ox, oy, ow, oh]) =>
@@ -239,7 +268,7 @@ export class Ladder {
     }
   }
 
-  /** Marks a fault or a decision. @param {import('./recording.js').Event} e */
+  /** Marks a fault or a decision. @param {Omit<import('./recording.js').Event, 'to'|'at'>} e */
   #sign({ t, kind, who, what }) {
     const isDecision = (kind === 'applied' || kind === 'decided') && hasVotes(this.recording),
       text = isDecision

@@ -38,6 +38,7 @@ export const APPROACHES = {
   saga: ['Saga', 'debit, then credit; if the credit fails, compensate the debit'],
   avoid: ['Both accounts in one bank', 'no distributed transaction: one log entry changes both'],
 };
+export const WHO = { c: 'the coordinator', b1: 'bank 1', b2: 'bank 2' };
 export const HAPPENS = { crash: 'crashes', start: 'restarts', cut: 'is cut off', heal: 'the network heals' };
 
 /** Names of messages that differ from those in the code. @type {Record<string, string>} */
@@ -77,14 +78,17 @@ export function answerTime({ latency, sync }, { recording, cost }) {
 }
 
 /** False if the client talks to the banks itself. @param {Recording} recording */
-function hasCoordinator({ protocol }) {
+export function hasCoordinator({ protocol }) {
   return protocol !== 'none' && protocol !== 'avoid';
 }
 
-/** Returns the address of a transfer in the lab. @param {Fault[]} faults @param {boolean} refused */
-export function transferAddress(faults, refused) {
+/**
+ * Returns the address of a transfer in the lab.
+ * @param {Fault[]} faults @param {boolean} refused @param {string} [protocol] the one that is shown first
+ */
+export function transferAddress(faults, refused, protocol) {
   const parts = faults.map((one) => `${Math.round(one.at / 1e6)}:${one.kind}:${one.whom}`);
-  return `#transfer&${refused ? 'no&' : ''}x=${parts.join(',')}`;
+  return `#transfer&${refused ? 'no&' : ''}${protocol ? `p=${protocol}&` : ''}x=${parts.join(',')}`;
 }
 
 /** @param {Recording} recording @param {string} id */
@@ -124,7 +128,6 @@ export function messagesOf(recording) {
     to?.startsWith('b') ||
     what === 'Vote' ||
     (what === 'AppendEntries' && t === decision?.t);
-  const lost = new Set(events.filter((e) => e.kind === 'lost').map((e) => `${e.who}>${e.to}@${e.t}`));
   const wordsOf = (/** @type {Event} */ { what, to }) => {
     const step = to === 'b1' ? 'debit' : 'credit',
       name = MESSAGES[String(what)] ?? String(what).toLowerCase();
@@ -137,8 +140,36 @@ export function messagesOf(recording) {
     .filter((e) => e.kind === 'send' && isDrawn(e))
     .map((e) => {
       const [from, to, at] = [e.who, String(e.to), Number(e.at)];
-      return { t: e.t, at, from, to, ...wordsOf(e), isLost: lost.has(`${from}>${to}@${at}`) };
+      return { t: e.t, at, from, to, ...wordsOf(e), isLost: isLost(recording, e) };
     });
+}
+
+/** Returns the first and the last of equal messages. @param {Message[]} messages */
+export function withoutRetries(messages) {
+  const keys = messages.map(({ from, to, name }) => `${from} ${to} ${name}`);
+  return messages.filter((_, i) => i === keys.indexOf(keys[i]) || i === keys.lastIndexOf(keys[i]));
+}
+
+/**
+ * Returns when each node of a replicated coordinator gets the decision to commit into its log.
+ * @param {Recording} recording @returns {Map<string, number>}
+ */
+export function loggedAt(recording) {
+  const logged = new Map(
+    replicationOf(recording)
+      .filter((e) => e.kind === 'logs')
+      .map((e) => [e.who, e.t]),
+  );
+  for (const e of recording.events) {
+    const carries = e.kind === 'send' && e.what === 'AppendEntries' && e.t >= (logged.get(e.who) ?? Infinity);
+    if (carries && !logged.has(String(e.to)) && !isLost(recording, e)) logged.set(String(e.to), Number(e.at));
+  }
+  return logged;
+}
+
+/** @param {Recording} recording @param {Event} send */
+function isLost({ events }, { who, to, at }) {
+  return events.some((e) => e.kind === 'lost' && e.who === who && e.to === to && e.t === at);
 }
 
 /**

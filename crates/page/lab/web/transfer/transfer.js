@@ -5,14 +5,23 @@
  */
 
 import { Ladder, withoutSilence } from './ladder.js';
-import { APPROACHES, HAPPENS, answerTime, messagesOf, record, transferAddress } from './recording.js';
+import {
+  APPROACHES,
+  HAPPENS,
+  WHO,
+  answerTime,
+  messagesOf,
+  record,
+  transferAddress,
+  withoutRetries,
+} from './recording.js';
 import { partsOf, unpack } from '../data/script.js';
 import { sentence } from '../data/words.js';
 import { calm, h, onWidth, put, update } from '../shell/dom.js';
 import { showMenu } from '../shell/menu.js';
 import { pushAddress } from '../shell/past.js';
 
-/** @typedef {import('./recording.js').Recording} Shown @typedef {import('./recording.js').Fault} Fault */
+/** @typedef {import('./recording.js').Fault} Fault */
 /** @typedef {import('./recording.js').Answer} Answer @typedef {import('./recording.js').Measured} Measured */
 
 const MS = 1e6;
@@ -25,8 +34,6 @@ const LANE = 170,
   MACHINE = 44;
 /** Playing time of the recording, in milliseconds. */
 const PLAY_MS = 9000;
-
-const WHO = { c: 'the coordinator', b1: 'bank 1', b2: 'bank 2' };
 
 /** Examples. @type {{id:string, title:string, about:string, refused:boolean, injected:Fault[]}[]} */
 const SCENES = [
@@ -104,6 +111,7 @@ export class Transfer {
     /** @type {Fault[]} */ this.injected = [];
     this.refused = false;
     /** @type {typeof SCENES[0]|null} */ this.scene = null;
+    /** The protocol that the address is about. @type {string|undefined} */ this.first = undefined;
     this.t = UNTIL;
     this.playing = 0;
     /** @type {Ladder[]} */ this.ladders = [];
@@ -166,6 +174,7 @@ export class Transfer {
     this.scene = SCENES.find((one) => one.id === told.get('e')) ?? (isOwn ? null : SCENES[2]);
     this.injected = this.scene ? structuredClone(this.scene.injected) : faultsOf(told.get('x') ?? '');
     this.refused = this.scene ? this.scene.refused : told.has('no');
+    this.first = told.get('p');
     const isFirst = !told.size;
     await this.load(isFirst ? 0 : UNTIL);
     if (isFirst) this.play();
@@ -190,7 +199,7 @@ export class Transfer {
   change(injected) {
     this.injected = injected.sort((a, b) => a.at - b.at);
     this.scene = null;
-    pushAddress(transferAddress(this.injected, this.refused));
+    pushAddress(transferAddress(this.injected, this.refused, this.first));
     this.load(UNTIL);
   }
 
@@ -224,10 +233,11 @@ export class Transfer {
     if (!this.box.firstChild) this.box.append(...this.skeleton());
     const width = Math.max(WIDTH_MIN, this.lanes.clientWidth),
       all = new Map(answer.recordings.map((one) => [one.recording.protocol, one])),
-      shown = Object.keys(APPROACHES).flatMap((id) => all.get(id) ?? []);
+      order = new Set([this.first ?? '', ...Object.keys(APPROACHES)]),
+      shown = [...order].flatMap((id) => all.get(id) ?? []);
     const inject = (/** @type {Fault['whom']} */ whom, /** @type {number} */ t, /** @type {DOMRect} */ at) =>
       faultMenu(whom, t, at, (fault) => this.change([...this.injected, fault]));
-    const messages = shown.flatMap(({ recording }) => withoutRetries(recording)),
+    const messages = shown.flatMap(({ recording }) => withoutRetries(messagesOf(recording))),
       knots = withoutSilence(messages, UNTIL);
     this.ladders = shown.map(({ recording }) => {
       const height = LANE + MACHINE * recording.machines.length;
@@ -312,13 +322,6 @@ export function faultMenu(whom, t, at, inject) {
     { label: 'Cut off', action: add('cut'), note: 'it keeps running, but reaches no other machine' },
     { label: 'Heal the network', action: add('heal') },
   ]);
-}
-
-/** Returns the first and the last of equal messages. Only they get room on the axis. @param {Shown} run */
-function withoutRetries(run) {
-  const messages = messagesOf(run),
-    keys = messages.map(({ from, to, name }) => `${from} ${to} ${name}`);
-  return messages.filter((_, i) => i === keys.indexOf(keys[i]) || i === keys.lastIndexOf(keys[i]));
 }
 
 /** @param {Ladder} ladder */

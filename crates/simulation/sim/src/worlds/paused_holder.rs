@@ -3,6 +3,7 @@
 //! The lock service is the real data model with the leader's count of the leases, on one machine.
 
 use serde::Serialize;
+use std::ops::Range;
 use std::time::Duration;
 use synod_locks::{Claim, Command, Locks, Mode, Status};
 use synod_protocols::Time;
@@ -12,8 +13,8 @@ use synod_replica::model::{Context, DataModel, SharedMap};
 
 const TTL: Duration = Duration::from_secs(10);
 const BALANCE: u64 = 100;
-/// Name of each client, the second of its first step, its deposit, and its pause before the write.
-const CLIENTS: [(&str, u64, u64, u64); 2] = [("Ann", 0, 10, 15), ("Ben", 4, 50, 0)];
+/// Name of each client, the second of its first step, and its deposit.
+const CLIENTS: [(&str, u64, u64); 2] = [("Ann", 0, 10), ("Ben", 4, 50)];
 const SECONDS: u64 = 20;
 
 /// One step of a client, or the end of its lease.
@@ -23,7 +24,7 @@ pub struct Event {
     pub second: u64,
     /// Name of the client.
     pub client: &'static str,
-    /// `acquire`, `read`, `pause`, `expire`, `write`, or `refuse` for a write that the account refuses.
+    /// `acquire`, `read`, `pause`, `expire`, `write`, or `refuse` for a request that the account refuses.
     pub kind: &'static str,
     /// The client's fencing token.
     pub token: u64,
@@ -42,11 +43,11 @@ struct Client {
     read: u64,
     /// Kind of its last step.
     last: &'static str,
-    paused_until: u64,
 }
 
-/// Records the run. With `checks_tokens`, the account refuses tokens below the highest that it has seen.
-pub fn record(checks_tokens: bool) -> Vec<Event> {
+/// Records the run, in which Ann takes no step during the seconds `pause`. With `checks_tokens`, the account
+/// refuses tokens below the highest that it has seen.
+pub fn record(checks_tokens: bool, pause: Range<u64>) -> Vec<Event> {
     let mut locks = Locks::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("it is empty");
     let mut expiry = Expiry::default();
     let mut clients = [Client::default(); 2];
@@ -56,34 +57,41 @@ pub fn record(checks_tokens: bool) -> Vec<Event> {
     for second in 0..SECONDS {
         let now = Time::ZERO + Duration::from_secs(second);
         let expired = expire(&mut locks, &mut expiry, now);
-        for ((name, start, deposit, pause), client) in CLIENTS.into_iter().zip(&mut clients) {
-            let kind = match client.last {
-                _ if expired.contains(&client.claim) => "expire",
-                _ if second < start.max(client.paused_until) => continue,
+        for ((name, start, deposit), client) in CLIENTS.into_iter().zip(&mut clients) {
+            let mut note = |kind, Client { token, read, .. }: Client, balance| {
+                events.push(Event { second, client: name, kind, token, deposit, read, balance });
+            };
+            if expired.contains(&client.claim) {
+                note("expire", *client, balance);
+            }
+
+            let is_paused = name == CLIENTS[0].0 && pause.contains(&second);
+            if is_paused && second == pause.start {
+                note("pause", *client, balance);
+            }
+            if is_paused || second < start {
+                continue;
+            }
+
+            client.last = match client.last {
                 "" => {
                     let Some(Status { sequencer: Some(held), .. }) = claim(&mut locks) else { continue };
                     (client.claim, client.token) = (held.claim.0, held.generation.0);
                     expiry.set(now, client.claim, Some(TTL));
                     "acquire"
                 }
+                "write" | "refuse" => continue,
+                _ if checks_tokens && client.token < highest => "refuse",
                 "acquire" => {
                     (client.read, highest) = (balance, client.token.max(highest));
                     "read"
                 }
-                "read" if pause > 0 => {
-                    client.paused_until = second + pause;
-                    "pause"
-                }
-                "write" | "refuse" => continue,
-                _ if checks_tokens && client.token < highest => "refuse",
                 _ => {
                     balance = client.read + deposit;
                     "write"
                 }
             };
-            client.last = kind;
-            let Client { token, read, .. } = *client;
-            events.push(Event { second, client: name, kind, token, deposit, read, balance });
+            note(client.last, *client, balance);
         }
     }
     events

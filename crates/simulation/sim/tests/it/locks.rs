@@ -34,7 +34,7 @@ fn locks_of_consul_keep_their_guarantees_and_no_blocking_query_misses_a_change()
 
 #[test]
 fn a_paused_holder_overwrites_a_deposit_unless_tokens_are_checked() {
-    let [mut plain, mut fenced] = [false, true].map(paused_holder::record);
+    let [mut plain, mut fenced] = [false, true].map(|is_fenced| paused_holder::record(is_fenced, 2..17));
     let ends = [plain.pop(), fenced.pop()].map(|last| last.map(|last| (last.kind, last.balance)));
     assert_eq!(ends, [Some(("write", 110)), Some(("refuse", 150))]);
     assert_eq!(plain, fenced);
