@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Maximum disk space of a directory. A larger one is refused, because the model is in memory.
 const DIRECTORY_BYTES_MAX: u64 = 2 << 30;
@@ -34,6 +35,57 @@ impl Files {
         }
         files.sync_all();
         Ok(files)
+    }
+
+    /// Prepares the model for the next start of a program whose processes have ended. Their unsynced changes
+    /// stay unsynced, as they do in the page cache. Changes that the replayed events do not explain are taken
+    /// from the real directory, and count as durable. The `scratch` files and directories are ignored.
+    ///
+    /// # Errors
+    /// As [`Files::load`].
+    pub fn restart(&mut self, scratch: &[PathBuf]) -> Result<(), Error> {
+        self.kill();
+        let interrupted = std::mem::take(&mut self.gaps.interrupted);
+        let mut real = list(&self.tree.root)?;
+        real.retain(|path, _| !self.is_exempt(path, scratch));
+
+        for (path, inode) in self.tree.paths() {
+            let is_directory = matches!(self.tree.node(inode), Node::Directory(_));
+            let is_known = real.get(&path).is_some_and(|metadata| metadata.is_dir() == is_directory);
+            if (!is_known || interrupted.contains(&path)) && !self.is_exempt(&path, scratch) {
+                self.tree.set_names(&[(&path, None)]);
+                self.tree.sync_ancestors(&path);
+            }
+        }
+        for (path, metadata) in real {
+            if self.tree.find(&path).is_none() {
+                if metadata.is_dir() {
+                    self.tree.create_directory(&path);
+                } else {
+                    self.tree.create_file(&path, Contents::default());
+                }
+                self.tree.sync_ancestors(&path);
+            }
+            if metadata.is_file() {
+                self.adopt_contents(&path, Contents::read(&File::open(&path)?)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a file of the model its real contents.
+    fn adopt_contents(&mut self, path: &Path, real: Contents) -> Option<()> {
+        let inode = self.tree.find(path)?;
+        let file = self.tree.file(inode)?;
+        let uncertain = std::mem::take(&mut file.uncertain);
+        let is_explained = file.untraceable.is_none() && file.current.explains(&real, &uncertain);
+        if !is_explained || !uncertain.is_empty() {
+            file.current = Arc::new(real);
+        }
+        if !is_explained {
+            self.tree.sync(inode);
+        }
+        Some(())
     }
 
     /// Checks that the replayed events explain the real directory, whose processes must have ended. The

@@ -5,7 +5,8 @@
 //! that knows which bytes and names are durable. A [power loss](Files::lose_power) keeps only what POSIX
 //! promises, so it can tear writes and undo renames, as ALICE does (Pillai et al., OSDI 2014). `synod test`
 //! [applies it](Files::lose_power_on_disk) to the directory of a killed node. The tests of Synod's storage
-//! apply it to copies of the model, at many points of one trace.
+//! apply it to copies of the model, at many points of one trace. A kill syncs nothing, so the model
+//! [continues](Files::restart) with the trace of the program's next start.
 //!
 //! **Durable data is never discarded.** `strace` records the end of a call before the program continues, so
 //! the trace has every sync that the program could rely on, after the writes that it covers. Calls that write

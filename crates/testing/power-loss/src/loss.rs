@@ -92,11 +92,7 @@ impl Files {
     /// The path of an interrupted call stays as it is. An earlier rename from that path must then stay too,
     /// or its file would be left without a name.
     fn keep_names_around_interrupted_calls(&mut self) {
-        for directory in self.gaps.interrupted.iter().flat_map(|path| path.ancestors().skip(1)) {
-            if let Some(inode) = self.tree.find(directory) {
-                self.tree.sync(inode);
-            }
-        }
+        self.gaps.interrupted.iter().for_each(|path| self.tree.sync_ancestors(path));
     }
 
     fn affected_paths(&self, scratch: &[PathBuf]) -> Paths {

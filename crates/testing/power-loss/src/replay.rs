@@ -2,7 +2,7 @@
 
 use crate::contents::Contents;
 use crate::trace::{Call, Descriptor, Event, WriteMode};
-use crate::tree::{Inode, PendingSync, Tree};
+use crate::tree::{Inode, PendingSync, Resize, Tree};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
@@ -121,7 +121,7 @@ impl Files {
             Call::Open { file, creates, truncates, mode } => {
                 let inode = self.on_open(thread, file, *creates, *mode)?;
                 if *truncates && self.tree.file(inode)?.current.len() > 0 {
-                    self.tree.contents_to_resize(inode)?.resize(0);
+                    self.tree.truncate(inode, 0)?;
                 }
             }
             Call::Duplicate { from, to } => {
@@ -142,19 +142,19 @@ impl Files {
                     self.on_synced_write(target.inode, target.offset..target.offset + bytes.len() as u64);
                 }
             }
-            Call::Truncate { file, len } => self.contents_to_resize(thread, file)?.resize(*len),
+            Call::Truncate { file, len } => {
+                let inode = self.inode(thread, file)?;
+                self.tree.truncate(inode, *len)?;
+            }
             Call::TruncatePath { path, len } => {
                 let path = self.resolve(thread, path);
-                self.tree.contents_to_resize(self.tree.find(&path)?)?.resize(*len);
+                self.tree.truncate(self.tree.find(&path)?, *len)?;
             }
             Call::Allocate { file, range, grows, zeroes } => {
-                let contents = self.contents_to_resize(thread, file)?;
-                if *zeroes {
-                    contents.zero(range.clone());
-                }
-                if *grows {
-                    contents.resize(contents.len().max(range.end));
-                }
+                let inode = self.inode(thread, file)?;
+                let len = self.tree.file(inode)?.current.len().max(if *grows { range.end } else { 0 });
+                self.tree
+                    .resize(inode, Resize { zeroed: if *zeroes { range.clone() } else { 0..0 }, len })?;
             }
             Call::BeginSync(file) => self.on_begin_sync(thread, file),
             Call::EndSync(_) => {
@@ -345,11 +345,6 @@ impl Files {
     fn open_file(&mut self, thread: u64, number: u64) -> Option<&mut OpenFile> {
         let index = *self.process(thread).descriptors.get(&number)?;
         Some(&mut self.kernel.open_files[index])
-    }
-
-    fn contents_to_resize(&mut self, thread: u64, file: &Descriptor) -> Option<&mut Contents> {
-        let inode = self.inode(thread, file)?;
-        self.tree.contents_to_resize(inode)
     }
 
     fn inode(&mut self, thread: u64, file: &Descriptor) -> Option<Inode> {

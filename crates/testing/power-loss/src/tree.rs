@@ -1,9 +1,9 @@
 //! Files and directories, as processes see them and as they are on disk.
 //!
 //! A sync of a file makes its contents and length durable, but not its name. A write with `O_DSYNC` makes
-//! only its own sectors durable. A sync of a directory makes its names durable. A power loss keeps any of the
-//! other sectors, and any of the other changes of names. Changes of one name stay in order, and a rename
-//! within a directory is atomic.
+//! only its own sectors durable, and earlier truncations and allocations. A sync of a directory makes its
+//! names durable. A power loss keeps any of the other sectors, and any of the other changes of names. Changes
+//! of one name stay in order, and a rename within a directory is atomic.
 
 use crate::contents::Contents;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,12 +39,20 @@ pub(crate) struct File {
     pub(crate) current: Arc<Contents>,
     pub(crate) durable: Arc<Contents>,
     synced_at: u64,
-    /// Clock at the last truncation or allocation.
-    resized_at: Option<u64>,
+    /// Truncations and allocations that are not durable, each with its clock.
+    resizes: Vec<(u64, Resize)>,
     /// Ranges of writes that were in progress when the program was killed.
     pub(crate) uncertain: Vec<Range<u64>>,
     /// The mechanism by which the file was changed invisibly, if it was.
     pub(crate) untraceable: Option<String>,
+}
+
+/// A truncation or an allocation.
+#[derive(Clone)]
+pub(crate) struct Resize {
+    pub(crate) zeroed: Range<u64>,
+    /// Length of the file afterwards.
+    pub(crate) len: u64,
 }
 
 #[derive(Clone, Default)]
@@ -123,10 +131,15 @@ impl Tree {
         Some(Arc::make_mut(&mut self.file(inode)?.current))
     }
 
-    /// Same as [`Tree::contents`], for a truncation or an allocation.
-    pub(crate) fn contents_to_resize(&mut self, inode: Inode) -> Option<&mut Contents> {
-        self.file(inode)?.resized_at = Some(self.clock);
-        self.contents(inode)
+    pub(crate) fn truncate(&mut self, inode: Inode, len: u64) -> Option<()> {
+        self.resize(inode, Resize { zeroed: 0..0, len })
+    }
+
+    pub(crate) fn resize(&mut self, inode: Inode, resize: Resize) -> Option<()> {
+        let clock = self.clock;
+        resize.apply(self.contents(inode)?);
+        self.file(inode)?.resizes.push((clock, resize));
+        Some(())
     }
 
     pub(crate) fn create_file(&mut self, path: &Path, contents: Contents) {
@@ -170,6 +183,7 @@ impl Tree {
             Node::File(file) if sync.clock > file.synced_at => {
                 file.durable = sync.contents;
                 file.synced_at = sync.clock;
+                file.resizes.retain(|(clock, _)| *clock >= sync.clock);
             }
             // A later sync has overtaken this one.
             Node::File(_) => {}
@@ -189,12 +203,21 @@ impl Tree {
     /// restore older contents.
     pub(crate) fn sync_range(&mut self, inode: Inode, range: Range<u64>) {
         let Some(file) = self.file(inode) else { return };
-        // The write also commits an earlier change of the file's blocks. In doubt, it is safe to sync too
-        // much.
-        if file.resized_at >= Some(file.synced_at) {
-            self.sync(inode);
-        } else if !range.is_empty() {
+        // The write also commits the earlier changes of the file's blocks, but not the data in them.
+        for (_, resize) in file.resizes.drain(..) {
+            resize.apply(Arc::make_mut(&mut file.durable));
+        }
+        if !range.is_empty() {
             Arc::make_mut(&mut file.durable).copy_sectors(&file.current, range);
+        }
+    }
+
+    /// Makes the names of all directories above a path durable.
+    pub(crate) fn sync_ancestors(&mut self, path: &Path) {
+        for directory in path.ancestors().skip(1) {
+            if let Some(inode) = self.find(directory) {
+                self.sync(inode);
+            }
         }
     }
 
@@ -249,6 +272,7 @@ impl Tree {
             match node {
                 Node::File(file) if Arc::ptr_eq(&file.current, &file.durable) => {}
                 Node::File(file) => {
+                    file.resizes.clear();
                     file.durable = Arc::new(file.durable.torn(&file.current, is_kept));
                     file.current = file.durable.clone();
                 }
@@ -276,6 +300,13 @@ impl Directory {
             }
         }
         self.current.clone_from(&self.durable);
+    }
+}
+
+impl Resize {
+    fn apply(&self, contents: &mut Contents) {
+        contents.zero(self.zeroed.clone());
+        contents.resize(self.len);
     }
 }
 

@@ -37,12 +37,20 @@ impl Run {
         fs::create_dir(&root).and_then(|()| fs::write(root.join("old"), "old")).expect("written");
         let files = Files::load(&root, &root).expect("loaded");
 
+        Run { root, files, trace: String::new(), _directory: directory }.then(script)
+    }
+
+    /// Runs the next program in the directory.
+    fn then(mut self, script: &str) -> Run {
+        self.files = self.replay().expect("a trace");
+        self.files.restart(&[]).expect("it is readable");
+
         let mut command = Command::new("strace");
         command.args(STRACE_OPTIONS).args(["-o", "../trace", "python3", "-Sc", &[PRELUDE, script].concat()]);
-        let output = command.current_dir(&root).output().expect("it starts");
+        let output = command.current_dir(&self.root).output().expect("it starts");
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-        let trace = fs::read_to_string(root.with_file_name("trace")).expect("a trace");
-        Run { root, files, trace, _directory: directory }
+        self.trace = fs::read_to_string(self.root.with_file_name("trace")).expect("a trace");
+        self
     }
 
     /// Loses everything that is not durable.
@@ -263,6 +271,18 @@ fn a_synchronous_write_keeps_only_its_own_sectors() {
         ("new('a', b'x' * 2000); new('a', b'y', O_DSYNC)", &format!("y{}", "x".repeat(511))),
         ("new('a', b'x' * 2000, O_TRUNC); new('a', b'y', O_DSYNC)", &format!("y{}", "x".repeat(511))),
         ("fsync(new('a', b'x' * 2000)); new('a', b'y', O_SYNC | O_TRUNC)", "y"),
+        (
+            "ftruncate(new('a', b'x' * 2000), 514); new('a', b'y', O_DSYNC)",
+            &format!("y{}\0\0", "x".repeat(511)),
+        ),
+        (
+            "f = new('a'); ftruncate(f, 513); pwrite(f, b'x', 512); new('a', b'y', O_DSYNC)",
+            &format!("y{}", "\0".repeat(512)),
+        ),
+        (
+            "f = new('a'); ftruncate(f, 0); write(f, b'x' * 513); fsync(f); new('a', b'y', O_DSYNC)",
+            &format!("y{}", "x".repeat(512)),
+        ),
     ]);
 }
 
@@ -284,4 +304,39 @@ fn an_unsynced_write_may_be_torn() {
     let files = run.replay().expect("a trace");
     files.lose_power_on_disk(&[], &mut || decisions.next().unwrap_or(false)).expect("it is traceable");
     assert_eq!(run.read("a"), "y".repeat(512) + &"x".repeat(512));
+}
+
+#[test]
+fn a_restart_syncs_neither_writes_nor_names() {
+    let first = "f = new('a', b'x'); fsync(f); sync_directory(); write(f, b'y'); fsync(new('b', b'z'))";
+    let run = Run::of(first).then("pass").then("new('old', b'lost')");
+    run.lose_power(&[]).expect("it is traceable");
+    assert_eq!([run.read("a"), run.read("old")], ["x", "old"]);
+    assert!(!run.root.join("b").exists());
+
+    let run = Run::of(first).then("fsync(open('a', 0)); sync_directory()");
+    assert_eq!(run.lose_power(&[]).expect("it is traceable"), []);
+}
+
+#[test]
+fn a_write_that_a_kill_has_interrupted_is_unsynced_after_the_restart() {
+    let mut run = Run::of("f = new('a', b'x'); fsync(f); sync_directory(); pwrite(f, b'lost', 1)");
+    run.interrupt(" pwrite64(");
+    let run = run.then("new('a', b'too', O_APPEND)");
+    run.lose_power(&[]).expect("it is traceable");
+    assert_eq!(run.read("a"), "x");
+}
+
+#[test]
+fn changes_between_two_starts_are_durable() {
+    let run = Run::of("new('a', b'x'); new('b', b'lost'); sync_directory()");
+    fs::write(run.root.join("a"), "repaired").expect("written");
+    fs::create_dir(run.root.join("d")).expect("created");
+    fs::rename(run.root.join("old"), run.root.join("d/new")).expect("renamed");
+    let run = run.then("pass");
+    assert_eq!(
+        run.lose_power(&[]).expect("it is traceable"),
+        [Lost { path: "b".into(), kind: LossKind::Writes }]
+    );
+    assert_eq!([run.read("a"), run.read("d/new")], ["repaired", "old"]);
 }
