@@ -53,7 +53,7 @@ Exit codes:
      reads, ordered for a log or a queue with a drain)
   1  it does not hold
   2  undecided: a limit of time or memory was reached, or the history shows too
-     little, for example because no operation succeeded
+     little, for example because no read succeeded
   3  the input or the options are invalid, or --model-command has failed";
 
 /// Exit code if the required model holds.
@@ -76,7 +76,7 @@ const COUNTING_DIVISOR: u32 = 20;
 const STACK_BYTES: usize = 8 << 20;
 
 /// Options of `synod check`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Check {
     /// File with the history; - for standard input. The format is detected from the content
     pub file: PathBuf,
@@ -90,6 +90,12 @@ pub struct Check {
     /// Shell command that runs your own model of the object, instead of a built-in one
     #[arg(long, value_name = "COMMAND", conflicts_with = "object")]
     pub model_command: Option<String>,
+    /// Sum that the balances of a bank must have [default: that of the header, or of the first read]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub total: Option<i64>,
+    /// Allow negative balances in a bank. Jepsen's histories forbid them by default
+    #[arg(long)]
+    pub allow_overdraft: bool,
     #[command(flatten)]
     pub judging: Judging,
 }
@@ -163,10 +169,9 @@ fn check(options: &Check) -> Result<u8, String> {
     let subject = Subject { shown, object, program, model, ..Subject::default() };
     let (sender, results) = channel();
     let work = {
-        let file = options.file.clone();
+        let options = options.clone();
         let subject = subject.clone();
-        let judging = judging.clone();
-        move || read_and_judge(&file, &subject, &judging, began, &sender)
+        move || read_and_judge(&options, &subject, began, &sender)
     };
     let worker = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
     let worker = worker.map_err(|error| format!("Cannot start a thread: {error}."))?;
@@ -214,9 +219,8 @@ pub(crate) fn exit_when_interrupted(program: Option<&Arc<Model>>) {
 }
 
 fn read_and_judge(
-    file: &Path,
+    Check { file, judging, total, allow_overdraft, .. }: &Check,
     subject: &Subject,
-    judging: &Judging,
     began: Instant,
     results: &Sender<Progress>,
 ) -> Result<(), String> {
@@ -226,14 +230,17 @@ fn read_and_judge(
     let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
     let limits = ReadLimits { bytes_max: judging.memory_max, ..ReadLimits::default() };
     let read = if subject.program.is_some() { import::verbatim } else { import::any };
-    let (history, format) = match read(input, limits) {
-        Ok((history, format)) => (Arc::new(history), format!("{format:?}").to_lowercase()),
+    let (mut history, format) = match read(input, limits) {
+        Ok((history, format)) => (history, format!("{format:?}").to_lowercase()),
         Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
             send(Progress::Undecided(format!("line {line}: {OUT_OF_MEMORY} while reading")));
             return Ok(());
         }
         Err(error) => return Err(format!("{}: {error}", subject.shown)),
     };
+    history.header.more.extend(total.map(|total| ("total".to_owned(), total.into())));
+    history.header.more.extend(allow_overdraft.then(|| ("overdraft".to_owned(), true.into())));
+    let history = Arc::new(history);
     send(Progress::Undecided(format!("{STOPPED} before the first verdict")));
     let started = Instant::now();
     let mut progress = |judgement| {
@@ -373,6 +380,7 @@ fn conclude(
     if let Some(why) = inconclusive {
         judgement.mark_inconclusive(why);
     }
+    judgement.discount_untested();
     for finding in &mut judgement.findings {
         if let Answer::Unknown(why) = &mut finding.answer {
             *why = naming_limits(why, judging);

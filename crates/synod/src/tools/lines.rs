@@ -8,8 +8,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// Sends a line and reads its answer. After an error, or if the future is dropped, the pipes are unusable.
+/// The error has the kind `UnexpectedEof` if the program has ended.
 pub async fn exchange(pipes: &mut Pipes, request: &str) -> io::Result<String> {
-    let ended = || io::Error::other("it has ended");
+    let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "it has ended");
     let sent = pipes.input.write_all(format!("{request}\n").as_bytes()).await;
     sent.map_err(|error| if error.kind() == io::ErrorKind::BrokenPipe { ended() } else { error })?;
 

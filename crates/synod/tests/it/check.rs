@@ -82,7 +82,7 @@ fn a_stale_read_exits_with_1_and_an_explanation() {
     let (code, out, _) = check(&[&folder.holding("h", &history("null"))]);
     assert_eq!(code, 1, "{out}");
     assert!(out.contains("read") && out.contains("bob"), "{out}");
-    assert!(out.contains("Strongest that hold: sequential, eventual."), "{out}");
+    assert!(out.contains("Strongest that hold: sequential."), "{out}");
     assert!(out.contains("invalid: linearizable was required"), "{out}");
 }
 
@@ -221,7 +221,7 @@ fn junit_has_a_failed_case_for_a_model_that_was_required_and_fails() {
     assert!(folder.read("out.xml").contains("<failure"));
     // A model that is implied by another one is a test case, too.
     let queue =
-        "{\"synod-history\":1,\"object\":\"queue\"}\n".to_owned() + &WRITE.replace("write", "enqueue");
+        history("1").replace("register", "queue").replace("write", "enqueue").replace("read", "dequeue");
     assert_eq!(check(&[&folder.holding("q", &queue), "--require", "causal", "--junit", &path]).0, 0);
     assert!(folder.read("out.xml").contains("tests=\"1\" failures=\"0\""), "{}", folder.read("out.xml"));
     assert_eq!(check(&[&stale, "--junit", "/nowhere/at/all.xml"]).0, 3);
@@ -343,4 +343,21 @@ fn a_model_that_hangs_gets_no_verdict_and_is_killed() {
 fn a_history_of_a_custom_object_asks_for_its_model() {
     let (code, _, errors) = check(&[&format!("{OWN_MODEL}/valid.jsonl")]);
     assert!(code == 3 && errors.contains("--model-command"), "{errors}");
+}
+
+#[test]
+fn a_history_whose_writes_nobody_has_read_is_not_valid() {
+    let unread = "{:process 0 :type :invoke :f :add :value 1} {:process 0 :type :ok :f :add :value 1}
+                  {:process 1 :type :invoke :f :read} {:process 1 :type :fail :f :read}";
+    let (code, out, _) = check_with(&["-"], unread);
+    assert!(code == 2 && out.contains("Exercised: 0 reads and 1 write"), "{code}: {out}");
+}
+
+#[test]
+fn the_options_of_a_bank_state_its_total_and_allow_overdrafts() {
+    let bank = "{:process 0 :type :invoke :f :read} {:process 0 :type :ok :f :read :value {0 -4, 1 14}}";
+    let code = |options: &[&str]| check_with(&[&["-", "--object", "bank"], options].concat(), bank).0;
+    assert_eq!(code(&[]), 1);
+    assert_eq!(code(&["--allow-overdraft", "--total", "10"]), 0);
+    assert_eq!(code(&["--allow-overdraft", "--total", "11"]), 1);
 }

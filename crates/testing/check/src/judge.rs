@@ -15,19 +15,24 @@ use crate::transactions::append::{self, Dependencies};
 use crate::transactions::guarantees::{self, Guarantee};
 use crate::transactions::observed::Observed;
 use crate::transactions::serial::{self, Wanted};
-use crate::transactions::{Isolation, ambiguous, causal, minimise, weak};
+use crate::transactions::{Isolation, ambiguous, causal, minimise, parallel_snapshot, reductions, weak};
 use crate::{coordination, delivery};
 
 mod anomalies;
 mod answers;
+mod balances;
 mod consistency;
 mod convergence;
+mod coverage;
 mod custom;
+mod forgotten;
 mod guess;
+mod header;
 mod object;
 
 pub use anomalies::Anomalies;
 pub use consistency::Consistency;
+pub use coverage::Coverage;
 pub use object::Object;
 
 /// Estimated memory in bytes that every check needs for each operation, beside the history itself.
@@ -35,6 +40,10 @@ const WORKING_BYTES: usize = 300;
 
 /// Number of configurations for each operation in a brief search for a linearization.
 const BRIEF_CONFIGURATIONS: u64 = 100;
+
+/// Number of transactions from which an order that respects the sessions is tried first, even if a level does
+/// not need one.
+const SESSIONS_FIRST_MIN: usize = 2_000;
 
 /// Reason of the verdict "unknown" for a history in which no operation succeeded.
 const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was tested";
@@ -91,6 +100,10 @@ pub struct Judgement {
     pub operations: usize,
     /// Number of operations that succeeded. If it is 0, nothing was tested, and no answer is "yes".
     pub succeeded: usize,
+    /// The reads and writes among them.
+    pub coverage: Coverage,
+    /// Sentences about settings that were ignored or missing.
+    pub remarks: Vec<String>,
     /// Number of events: invocations, returns and notes.
     pub events: usize,
     /// One entry per checked model, strongest first.
@@ -126,6 +139,24 @@ impl Judgement {
         holding()
             .filter(|model| !holding().any(|other| other != *model && other.is_at_least(*model)))
             .collect()
+    }
+
+    /// Turns "yes" into "unknown" for each model that the history satisfies without having tested it: because
+    /// nobody has read a write, or, for eventual consistency, because there are no final reads to compare.
+    ///
+    /// Call this if the history is a whole test of a system.
+    pub fn discount_untested(&mut self) {
+        if let Some(why) = self.coverage.lack() {
+            self.mark_inconclusive(why);
+        }
+        let is_linearizable = self.of(Consistency::Linearizable).is_some_and(|found| found.answer.is_yes());
+        for Finding { answer, .. } in self.findings.iter_mut().filter(|_| !is_linearizable) {
+            if let Answer::Yes(proof) = answer
+                && proof.words.contains(guarantees::AGREEMENT_UNTESTED)
+            {
+                *answer = Answer::Unknown(proof.words.clone());
+            }
+        }
     }
 
     /// Turns every "yes" into "unknown", because the history shows too little of the system. Violations stay.
@@ -187,7 +218,7 @@ pub fn decide(
     mut progress: Option<&mut dyn FnMut(Judgement)>,
 ) -> Result<Judgement, Error> {
     let object = if program.is_some() { Object::Custom } else { built_in(history, object)? };
-    object.check_header(&history.header).map_err(|problem| Error::Malformed { line: 1, problem })?;
+    let remarks = remarks(history, object).map_err(|problem| Error::Malformed { line: 1, problem })?;
     let real_time = history.header.more.get("real-time") != Some(&Value::Bool(false));
     let limits = match program {
         // The cache gets half of the memory. One program answers for all parts.
@@ -209,6 +240,8 @@ pub fn decide(
         limits,
         stop,
         real_time,
+        coverage: Coverage::of(history, object, real_time),
+        remarks,
         impossible: answers::first_impossible(history, object),
         observed: None,
         dependencies: None,
@@ -262,6 +295,20 @@ fn built_in(history: &History, asked: Option<Object>) -> Result<Object, Error> {
     Err(Error::UnknownObject { problem })
 }
 
+/// Validates the header, and returns [`Judgement::remarks`].
+fn remarks(history: &History, object: Object) -> Result<Vec<String>, String> {
+    header::check(&history.header, object)?;
+    let ignored = header::ignored(&history.header, object);
+    let mut remarks: Vec<String> = ignored
+        .map(|field| format!("{field:?} is no setting of {}, and is ignored.", object.noun()))
+        .collect();
+    if object == Object::Bank {
+        balances::check_total(&history.header)?;
+        remarks.extend(balances::unchecked(history));
+    }
+    Ok(remarks)
+}
+
 struct Judge<'a, 'b> {
     history: &'a History,
     object: Object,
@@ -270,6 +317,8 @@ struct Judge<'a, 'b> {
     limits: Limits,
     stop: &'b mut dyn FnMut() -> bool,
     real_time: bool,
+    coverage: Coverage,
+    remarks: Vec<String>,
     /// An answer that violates every model.
     impossible: Option<Reason>,
     observed: Option<Result<Observed, String>>,
@@ -297,6 +346,8 @@ impl<'a> Judge<'a, '_> {
             object: self.object,
             operations: operations.len(),
             succeeded: operations.iter().filter(|found| matches!(found.outcome, Outcome::Ok(_))).count(),
+            coverage: self.coverage,
+            remarks: self.remarks.clone(),
             events: self.history.events(),
             findings: wanted.iter().map(finding).collect(),
             required,
@@ -326,6 +377,9 @@ impl<'a> Judge<'a, '_> {
     /// Checks a model. While it is undecided, checks the models that may decide it, from the weakest.
     fn settle(&mut self, model: Consistency) -> Result<(), Error> {
         let mut others = if self.needs_final_reads(model) { Vec::new() } else { self.hierarchy() };
+        if model.is_indirect() && others.contains(&Consistency::SnapshotIsolation) {
+            others.extend(Consistency::ON_REQUEST);
+        }
         others.retain(|other| other.is_at_least(model) || model.is_indirect() && model.is_at_least(*other));
         others.push(model);
         for other in others.into_iter().rev() {
@@ -549,6 +603,11 @@ impl<'a> Judge<'a, '_> {
         if matches!(self.object, Object::Register | Object::Kv) && self.observed().is_ok() {
             return Ok(self.rw_register(Consistency::StrongSessionSerializable));
         }
+        if matches!(self.object, Object::Register | Object::Kv)
+            && let Some(found) = forgotten::find(history)
+        {
+            return Ok(Answer::No(found));
+        }
         match self.object {
             Object::Register | Object::Kv => match self.search(&KeyValue::of(history))? {
                 Answer::Unknown(why) => Ok(match self.rw_register(Consistency::Sequential) {
@@ -591,13 +650,26 @@ fn observed_answer(
 ) -> Answer {
     use Consistency::*;
     if let Some(level) = model.level() {
+        // Most databases keep the order of each session, and that leaves far fewer orders to try.
+        let wanted = Wanted { real_time: level.real_time, snapshots: level.kind == Isolation::Snapshot };
+        if !level.sessions
+            && level.kind >= Isolation::Snapshot
+            && observed.transactions.len() >= SESSIONS_FIRST_MIN
+            && let proof @ Answer::Yes(_) = serial::decide(history, observed, wanted, limits, stop)
+        {
+            return proof;
+        }
         let without_sessions = (!level.sessions).then(|| serial::without_sessions(observed));
         let observed = without_sessions.as_ref().unwrap_or(observed);
-        if level.kind < Isolation::Snapshot {
-            return weak::decide(history, observed, level);
-        }
-        let wanted = Wanted { real_time: level.real_time, snapshots: level.kind == Isolation::Snapshot };
-        return serial::decide(history, observed, wanted, limits, stop);
+        return match level.kind {
+            Isolation::Serializable | Isolation::Snapshot => {
+                serial::decide(history, observed, wanted, limits, stop)
+            }
+            Isolation::CursorStability => reductions::cursor_stability(history, observed, limits, stop),
+            Isolation::Prefix => reductions::prefix(history, observed, limits, stop),
+            Isolation::ParallelSnapshot => parallel_snapshot::of_registers(observed, stop),
+            _ => weak::decide(history, observed, level),
+        };
     }
     match model {
         CausalConvergence => causal::convergent(history, observed, limits.bytes_max, stop),

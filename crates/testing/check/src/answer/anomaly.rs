@@ -24,7 +24,7 @@ const OPERATIONS_MAX: usize = 16;
 /// Name of the anomaly in which a transaction sees only some writes of another one.
 pub(crate) const FRACTURED_READ: &str = "fractured read";
 
-/// Kind of consistency model, from the weakest.
+/// Kind of consistency model. Each one follows those that it implies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Family {
     /// Read uncommitted.
@@ -35,12 +35,26 @@ pub(crate) enum Family {
     OwnReads,
     /// Read committed.
     Committed,
+    /// Cursor stability.
+    Cursor,
     /// Causal consistency and read atomic.
     Causal,
+    /// Prefix consistency. It allows lost updates, but no long forks.
+    Prefix,
+    /// Parallel snapshot isolation. It allows long forks, but no lost updates.
+    ParallelSnapshot,
     /// Snapshot isolation.
     Snapshot,
     /// One order of all transactions.
     Serial,
+}
+
+impl Family {
+    /// True if the models of this family forbid all that those of another one forbid.
+    fn implies(self, other: Family) -> bool {
+        use Family::*;
+        other <= self && !matches!((self, other), (Causal | Prefix, Cursor) | (ParallelSnapshot, Prefix))
+    }
 }
 
 /// Orders that a consistency model respects.
@@ -71,16 +85,16 @@ pub(crate) fn find<'a>(history: &'a History, operations: &[OperationIndex], rule
     let in_order: [(Family, Rule<'a>); 6] = [
         (Family::Committed, Counterexample::unwritten),
         (Family::Committed, Counterexample::early_read),
-        (Family::Snapshot, Counterexample::lost_update),
+        (Family::Cursor, Counterexample::lost_update),
         (Family::Causal, Counterexample::late_read),
         (Family::Serial, Counterexample::write_skew),
-        (Family::Snapshot, Counterexample::long_fork),
+        (Family::Prefix, Counterexample::long_fork),
     ];
-    in_order.iter().filter(|(weakest, _)| *weakest <= rules.family).find_map(|(_, rule)| rule(&example))
+    in_order.iter().filter(|(weakest, _)| rules.family.implies(*weakest)).find_map(|(_, rule)| rule(&example))
 }
 
 /// Returns the class of a dependency cycle (Adya 1999, with the suffixes of Elle). `None` if one of its
-/// constraints is not a direct dependency, or if the models of the family allow such cycles.
+/// constraints is not a direct dependency, or if the models of the family allow all such cycles.
 pub(crate) fn class(cycle: &[Link], family: Family) -> Option<&'static str> {
     let count = |kind: Dependency| cycle.iter().filter(|link| link.dependency == kind).count();
     let pairs = || cycle.iter().zip(cycle.iter().cycle().skip(1));
@@ -93,9 +107,9 @@ pub(crate) fn class(cycle: &[Link], family: Family) -> Option<&'static str> {
     let (weakest, names) = match (count(Dependency::ReadWrite), count(Dependency::WriteRead)) {
         (0, 0) => (Family::Uncommitted, ["G0", "G0-process", "G0-realtime"]),
         (0, _) => (Family::Committed, ["G1c", "G1c-process", "G1c-realtime"]),
-        (1, _) => (Family::Snapshot, ["G-single", "G-single-process", "G-single-realtime"]),
+        (1, _) => (Family::Cursor, ["G-single", "G-single-process", "G-single-realtime"]),
         _ if !has_adjacent => {
-            (Family::Snapshot, ["G-nonadjacent", "G-nonadjacent-process", "G-nonadjacent-realtime"])
+            (Family::Prefix, ["G-nonadjacent", "G-nonadjacent-process", "G-nonadjacent-realtime"])
         }
         _ => (Family::Serial, ["G2-item", "G2-item-process", "G2-item-realtime"]),
     };

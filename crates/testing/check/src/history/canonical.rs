@@ -65,7 +65,7 @@ impl<'a> Rest<'a> {
         let time = self.field(r#","time":"#, Rest::number)?;
         let value = self.field(r#","value":"#, Rest::value)?;
         let outcome = Outcome::Ok(Reply { value, more: self.more()? });
-        Some((time.map(Nanos), Event::Complete { id, outcome }))
+        Some((time.map(Nanos), Event::Complete { id, outcome, is_final: false }))
     }
 
     fn not_ok(mut self, outcome: fn(Option<String>) -> Outcome) -> Parsed<'a> {
@@ -73,7 +73,7 @@ impl<'a> Rest<'a> {
         let time = self.field(r#","time":"#, Rest::number)?;
         let error = self.field(r#","error":"#, Rest::text)?;
         let outcome = outcome(error.map(str::to_owned));
-        self.0.is_empty().then_some((time.map(Nanos), Event::Complete { id, outcome }))
+        self.0.is_empty().then_some((time.map(Nanos), Event::Complete { id, outcome, is_final: false }))
     }
 
     fn note(mut self) -> Parsed<'a> {
@@ -92,12 +92,13 @@ impl<'a> Rest<'a> {
         value(self).map(Some)
     }
 
-    /// Removes all fields that are left. They must not be known ones, which have their own places.
+    /// Removes all fields that are left. They must not be known ones, which have their own places, or the
+    /// mark of a final read.
     fn more(&mut self) -> Option<Map<String, Value>> {
         let mut more = Map::new();
         while !self.0.is_empty() {
             self.skip(",")?;
-            let name = self.text().filter(|name| Name::of(name).is_none())?;
+            let name = self.text().filter(|name| Name::of(name).is_none() && !name.starts_with("final"))?;
             self.skip(":")?;
             more.insert(name.to_owned(), self.value()?);
         }

@@ -27,6 +27,22 @@ pub(crate) fn number(digits: &str) -> Option<Value> {
     Some(if loses_digits(digits) { kept(digits) } else { float.into() })
 }
 
+/// Replaces whole numbers that are written as fractions by integers, so that 1.0 equals 1. Many drivers
+/// return all numbers as floats.
+pub(crate) fn normalise(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            let is_whole = |float: &f64| float.fract() == 0.0 && float.abs() < i64::MAX as f64;
+            if let Some(float) = number.as_f64().filter(is_whole) {
+                *number = (float as i64).into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(normalise),
+        Value::Object(fields) => fields.values_mut().for_each(normalise),
+        _ => {}
+    }
+}
+
 /// Builds the object that represents a number by its digits.
 pub(crate) fn kept(digits: &str) -> Value {
     json!({ "number": digits })

@@ -7,6 +7,8 @@ use serde_core::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde_core::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+use super::exact;
+
 /// Names of the fields that events have, in the order of [`Name`].
 const NAMES: [&str; 12] =
     ["event", "id", "client", "node", "session", "time", "op", "key", "value", "expect", "error", "text"];
@@ -88,7 +90,24 @@ impl<'a> Fields<'a> {
         match self.known[name as usize].take() {
             None | Some(Field::Other(Value::Null)) => Ok(None),
             Some(Field::Text(text)) => Ok(Some(text)),
+            Some(Field::Other(Value::String(text))) => Ok(Some(text.into())),
             Some(Field::Other(other)) => Err(format!("`{}` is {other}; expected a string", name.text())),
+        }
+    }
+
+    /// Removes the name of a client, a node, a session or a key. A number stands for its digits.
+    pub(crate) fn name(&mut self, name: Name) -> Result<Option<Cow<'a, str>>, String> {
+        if let Some(Field::Other(value)) = &mut self.known[name as usize] {
+            number_to_name(value);
+        }
+        self.text(name)
+    }
+
+    /// Removes the mark of a final read, and returns true if it is set.
+    pub(crate) fn is_final(&mut self) -> Result<bool, String> {
+        match self.more.remove("final").or_else(|| self.more.remove("final?")) {
+            None | Some(Value::Null) => Ok(false),
+            Some(mark) => mark.as_bool().ok_or_else(|| format!("`final` is {mark}; expected true or false")),
         }
     }
 
@@ -120,6 +139,14 @@ impl<'a> Fields<'a> {
             }
         }
         more
+    }
+}
+
+/// Replaces a number by its digits, for use as a name.
+pub(super) fn number_to_name(value: &mut Value) {
+    if value.is_number() {
+        exact::normalise(value);
+        *value = value.to_string().into();
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::fields::{Fields, Name};
+use super::fields::{Fields, Name, number_to_name};
 use super::{Call, Handle, Header, History, Nanos, Outcome, Recorder, Reply};
 use super::{blocks, canonical, exact};
 use crate::Error;
@@ -402,6 +402,8 @@ pub(crate) enum Event<'a> {
     Complete {
         id: u64,
         outcome: Outcome,
+        /// True if the line marks its operation as a final read.
+        is_final: bool,
     },
     Note {
         text: String,
@@ -453,24 +455,10 @@ impl<'a> Event<'a> {
         let expected = "expected \"invoke\", \"ok\", \"fail\", \"unknown\" or \"note\"";
         let event = match fields.text(Name::Event)?.as_deref() {
             Some("invoke") => Event::invoke(&mut fields)?,
-            Some("ok") => {
-                let id = id(&mut fields)?;
-                let value = fields.value(Name::Value);
-                Event::Complete { id, outcome: Outcome::Ok(Reply { value, more: fields.rest() }) }
-            }
-            Some("fail") => {
-                let id = id(&mut fields)?;
-                let error = fields.text(Name::Error)?.map(Cow::into_owned);
-                Event::Complete { id, outcome: Outcome::Fail { error } }
-            }
-            Some("unknown") => {
-                let id = id(&mut fields)?;
-                let error = fields.text(Name::Error)?.map(Cow::into_owned);
-                Event::Complete { id, outcome: Outcome::Unknown { error } }
-            }
+            Some(kind @ ("ok" | "fail" | "unknown")) => Event::complete(kind, &mut fields)?,
             Some("note") => {
                 let text = fields.text(Name::Text)?.ok_or("a note needs a `text`")?.into_owned();
-                Event::Note { text, node: fields.text(Name::Node)?, more: fields.rest() }
+                Event::Note { text, node: fields.name(Name::Node)?, more: fields.rest() }
             }
             Some(other) => return Err(format!("`event` is {other:?}; {expected}")),
             None => return Err(format!("`event` is missing; {expected}")),
@@ -481,17 +469,30 @@ impl<'a> Event<'a> {
     fn invoke(fields: &mut Fields<'a>) -> Result<Event<'a>, String> {
         let id = id(fields)?;
         let client = fields
-            .text(Name::Client)?
+            .name(Name::Client)?
             .ok_or("`client` is missing: the name of the client that invokes the operation")?;
-        let node = fields.text(Name::Node)?;
-        let session = fields.text(Name::Session)?;
+        let node = fields.name(Name::Node)?;
+        let session = fields.name(Name::Session)?;
         let op =
             fields.text(Name::Op)?.ok_or("`op` is missing: the name of the operation, such as \"get\"")?;
-        let key = fields.text(Name::Key)?;
+        let key = fields.name(Name::Key)?;
         let value = fields.value(Name::Value);
         let expect = fields.value(Name::Expect);
-        let request = Request { op, key, value, expect, more: fields.rest() };
+        let is_final = fields.is_final()?;
+        let mut request = Request { op, key, value, expect, more: fields.rest() };
+        request.more.extend(is_final.then(|| ("final".to_owned(), true.into())));
         Ok(Event::Invoke { id, client, node, session, request })
+    }
+
+    fn complete(kind: &str, fields: &mut Fields<'a>) -> Result<Event<'a>, String> {
+        let id = id(fields)?;
+        let is_final = fields.is_final()?;
+        let outcome = match kind {
+            "ok" => Outcome::Ok(Reply { value: fields.value(Name::Value), more: fields.rest() }),
+            "fail" => Outcome::Fail { error: fields.text(Name::Error)?.map(Cow::into_owned) },
+            _ => Outcome::Unknown { error: fields.text(Name::Error)?.map(Cow::into_owned) },
+        };
+        Ok(Event::Complete { id, outcome, is_final })
     }
 
     fn into_owned(self) -> Event<'static> {
@@ -507,7 +508,7 @@ impl<'a> Event<'a> {
                     request: Request { op: owned(op), key: key.map(owned), value, expect, more },
                 }
             }
-            Event::Complete { id, outcome } => Event::Complete { id, outcome },
+            Event::Complete { id, outcome, is_final } => Event::Complete { id, outcome, is_final },
             Event::Note { text, node, more } => Event::Note { text, node: node.map(owned), more },
         }
     }
@@ -541,14 +542,15 @@ impl Reader {
                 if id != index as u64 {
                     self.elsewhere.insert(id, index);
                 }
-                let call = request.call(|name| self.recorder.name(name));
+                let mut call = request.call(|name| self.recorder.name(name));
+                self.name_keys(call.more.get_mut("ops"));
                 let session = session.map(|session| self.recorder.name(&session));
                 let handle = self.recorder.invoke_at(time, &client, node.as_deref(), call);
                 let operation = self.recorder.operation_mut(&handle);
                 (operation.id, operation.session) = (id, session);
                 Ok(())
             }
-            Event::Complete { id, outcome } => self.complete(time, id, outcome),
+            Event::Complete { id, outcome, is_final } => self.complete(time, id, outcome, is_final),
             Event::Note { text, node, more } => {
                 let node = node.map(|node| self.recorder.name(&node));
                 let note = self.recorder.note_at(time, text);
@@ -566,15 +568,36 @@ impl Reader {
         own.or_else(|| self.elsewhere.get(&id).copied())
     }
 
-    fn complete(&mut self, time: Option<Nanos>, id: u64, outcome: Outcome) -> Result<(), String> {
+    fn complete(
+        &mut self,
+        time: Option<Nanos>,
+        id: u64,
+        mut outcome: Outcome,
+        is_final: bool,
+    ) -> Result<(), String> {
         let Some(place) = self.place(id) else {
             return Err(format!("operation {id} returns, but no earlier line invokes it"));
         };
         if self.recorder.history().operations[place].returned.is_some() {
             return Err(format!("operation {id} has already returned; an operation has one outcome"));
         }
+        if is_final {
+            self.recorder.operation_mut(&Handle(place)).call.mark_final();
+        }
+        if let Outcome::Ok(reply) = &mut outcome {
+            self.name_keys(reply.value.as_mut());
+        }
         self.recorder.complete_at(time, Handle(place), outcome);
         Ok(())
+    }
+
+    /// Replaces the keys of a transaction's operations by their digits if they are numbers.
+    fn name_keys(&self, ops: Option<&mut Value>) {
+        if let Some(Value::Array(ops)) = ops
+            && matches!(&*self.recorder.history().header.object, "list-append" | "rw-register")
+        {
+            ops.iter_mut().filter_map(|op| op.get_mut(1)).for_each(number_to_name);
+        }
     }
 }
 

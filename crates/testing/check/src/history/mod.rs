@@ -106,8 +106,12 @@ impl Call {
 
     /// Marks a read as final: the replicas have had time to converge, so it must not be stale.
     pub fn into_final(mut self) -> Call {
-        self.more.insert("final".to_owned(), true.into());
+        self.mark_final();
         self
+    }
+
+    pub(crate) fn mark_final(&mut self) {
+        self.more.insert("final".to_owned(), true.into());
     }
 
     /// True if the call is marked as a final read.
@@ -331,7 +335,7 @@ pub struct Handle(usize);
 /// Call [`Recorder::invoke`] *before* the request can reach the system, and [`Recorder::complete`] *after*
 /// the answer has arrived. Then the recorded order is consistent with the real one. To share a recorder
 /// between threads, put it behind a mutex. A time earlier than the latest one is raised to it, because the
-/// order of the calls is authoritative.
+/// order of the calls is authoritative. Whole numbers are recorded as integers, so 1.0 equals 1.
 ///
 /// ```
 /// use synod_check::history::{Call, Header, Nanos, Outcome, Recorder, Reply};
@@ -357,7 +361,8 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates a recorder with an empty history.
-    pub fn new(header: Header) -> Recorder {
+    pub fn new(mut header: Header) -> Recorder {
+        header.more.values_mut().chain([&mut header.initial]).for_each(exact::normalise);
         let history = History { header, operations: Vec::new(), notes: Vec::new() };
         Recorder { history, names: FxHashSet::default(), events: 0, bytes: 0, latest: None, line: 0 }
     }
@@ -373,7 +378,14 @@ impl Recorder {
     }
 
     /// Records an invocation whose time or node may be unknown.
-    pub fn invoke_at(&mut self, time: Option<Nanos>, client: &str, node: Option<&str>, call: Call) -> Handle {
+    pub fn invoke_at(
+        &mut self,
+        time: Option<Nanos>,
+        client: &str,
+        node: Option<&str>,
+        mut call: Call,
+    ) -> Handle {
+        call.more.values_mut().chain(&mut call.value).chain(&mut call.expect).for_each(exact::normalise);
         let invoked = self.moment(time);
         let index = self.history.operations.len();
         self.bytes += size_of::<Operation>() + memory::of_call(&call);
@@ -401,7 +413,10 @@ impl Recorder {
     }
 
     /// Records an outcome whose time may be unknown.
-    pub fn complete_at(&mut self, time: Option<Nanos>, handle: Handle, outcome: Outcome) {
+    pub fn complete_at(&mut self, time: Option<Nanos>, handle: Handle, mut outcome: Outcome) {
+        if let Outcome::Ok(Reply { value, more }) = &mut outcome {
+            more.values_mut().chain(value).for_each(exact::normalise);
+        }
         let moment = self.moment(time);
         self.bytes += memory::of_outcome(&outcome);
         let operation = &mut self.history.operations[handle.0];

@@ -73,7 +73,11 @@ impl Edn {
         match self {
             Edn::Text(text) | Edn::Keyword(text) | Edn::Symbol(text) => text.clone(),
             Edn::Integer(number) => number.to_string(),
-            other => other.json().to_string(),
+            other => {
+                let mut value = other.json();
+                exact::normalise(&mut value);
+                value.to_string()
+            }
         }
     }
 }

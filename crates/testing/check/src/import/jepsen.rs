@@ -16,9 +16,12 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Reads a Jepsen history in EDN or JSON: an array of maps, or a sequence of maps. Comments and blank lines
 /// are skipped.
 ///
-/// - Supported functions: `:read`, `:write`, `:cas`, `:add`, `:remove`, `:broadcast`, `:enqueue`, `:dequeue`,
-///   `:drain`, `:acquire`, `:release`, `:transfer`, `:txn`, `:echo`, `:generate`, `:send`, `:poll`, `:assign`
-///   and `:subscribe`; with a `:key` also `:get`, `:put` and `:append`.
+/// - Supported functions: `:read`, `:write`, `:cas`, `:add`, `:remove`, `:increment`, `:decrement`,
+///   `:broadcast`, `:enqueue`, `:dequeue`, `:drain`, `:push`, `:pop`, `:acquire`, `:release`, `:transfer`,
+///   `:txn`, `:echo`, `:generate`, `:send`, `:poll`, `:assign` and `:subscribe`; with a `:key` also `:get`,
+///   `:put`, `:append` and `:delete`.
+/// - The events must be in the order in which they happened. It is an error if `:index` or `:time` shows that
+///   they are not.
 /// - `:final? true` marks a final read.
 /// - If the value is a transaction and `:f` is missing, `:read` or `:write`, the function is `:txn`.
 /// - An operation without `:process` counts as a client of its own. Its return must follow its invocation.
@@ -123,6 +126,11 @@ pub(super) fn event(line: u64, mut form: Edn, unnamed: Option<&mut Unnamed>) -> 
         _ => None,
     };
     let kind = word(&mut form, "type")?.ok_or("expected a keyword under :type, found none")?;
+    let kind = kind.to_ascii_lowercase();
+    let index = match form.take("index") {
+        Some(Edn::Integer(index)) => u64::try_from(index).ok(),
+        _ => None,
+    };
     let process = match (form.take("process"), unnamed) {
         (Some(process), _) => process.name(),
         (None, Some(unnamed)) => unnamed.process(line, &kind)?,
@@ -130,6 +138,7 @@ pub(super) fn event(line: u64, mut form: Edn, unnamed: Option<&mut Unnamed>) -> 
     };
     Ok(Event {
         line,
+        index,
         time,
         process,
         kind,
@@ -137,7 +146,7 @@ pub(super) fn event(line: u64, mut form: Edn, unnamed: Option<&mut Unnamed>) -> 
         key: form.take("key").map(|key| key.name()),
         value: form.take("value").unwrap_or(Edn::Nil),
         error: form.take("error").map(|error| error.name()),
-        is_final: form.take("final?") == Some(Edn::Bool(true)),
+        is_final: form.take("final?").or_else(|| form.take("final")) == Some(Edn::Bool(true)),
         seeks_to_beginning: form.take("seek-to-beginning?") == Some(Edn::Bool(true)),
     })
 }

@@ -77,6 +77,7 @@ fn event(line: u64, text: &str) -> Result<Option<Event>, String> {
     };
     Ok(Some(Event {
         line,
+        index: None,
         time: None,
         process: columns.process.to_owned(),
         kind: columns.kind.to_owned(),

@@ -9,6 +9,7 @@ mod jepsen;
 mod jepsen_log;
 mod kafka;
 mod operations;
+mod order;
 mod plume;
 mod sessions;
 
@@ -82,8 +83,16 @@ pub fn detect(start: &[u8]) -> Option<Format> {
     None
 }
 
-/// Describes content that is certainly not UTF-8 text. `None` if it may be.
-fn not_text(start: &[u8]) -> Option<&'static str> {
+/// True if the text begins with an array of the lines of Synod's format.
+fn is_array_of_lines(start: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(start);
+    let items = text.trim_start_matches(BYTE_ORDER_MARK).trim_start().strip_prefix('[');
+    let first = items.and_then(|items| items.split('}').next());
+    first.is_some_and(|first| first.contains("\"synod-history\""))
+}
+
+/// Describes content that must be converted before it can be read. `None` if it need not.
+fn needs_conversion(start: &[u8]) -> Option<&'static str> {
     match start {
         // UTF-16 with its byte-order mark, or with an ASCII character at the start.
         [0xff, 0xfe, ..]
@@ -94,6 +103,9 @@ fn not_text(start: &[u8]) -> Option<&'static str> {
         }
         [0x1f, 0x8b, ..] => Some("this is compressed with gzip; decompress it first"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("this is compressed with zstd; decompress it first"),
+        _ if is_array_of_lines(start) => Some(
+            "this is a JSON array, but a history has one object on each line; convert it with `jq -c '.[]'`",
+        ),
         _ => None,
     }
 }
@@ -133,7 +145,7 @@ fn detect_and_read(
 ) -> Result<(History, Format), Error> {
     let mut start = Vec::new();
     (&mut *input).take(SNIFF_BYTES).read_to_end(&mut start)?;
-    if let Some(problem) = not_text(&start) {
+    if let Some(problem) = needs_conversion(&start) {
         return Err(Error::Malformed { line: 1, problem: problem.into() });
     }
     let format = detect(&start);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::edn::Edn;
 use super::kafka;
+use super::order::{Order, Position};
 use super::sessions::requested;
 use crate::Error;
 use crate::history::{Call, Handle, Header, History, Nanos, Operation, Outcome, Recorder, Reply};
@@ -14,18 +15,22 @@ use crate::history::{Call, Handle, Header, History, Nanos, Operation, Outcome, R
 /// The process that injects faults.
 const NEMESIS: &str = "nemesis";
 /// Functions whose invocation has no argument.
-const WITHOUT_ARGUMENT: [&str; 5] = ["read", "dequeue", "drain", "acquire", "release"];
+const WITHOUT_ARGUMENT: [&str; 6] = ["read", "dequeue", "drain", "pop", "acquire", "release"];
 /// Supported functions of events without a separate `:key`.
-const FUNCTIONS: [&str; 15] = [
+const FUNCTIONS: [&str; 19] = [
     "read",
     "write",
     "cas",
     "add",
     "remove",
+    "increment",
+    "decrement",
     "broadcast",
     "enqueue",
     "dequeue",
     "drain",
+    "push",
+    "pop",
     "acquire",
     "release",
     "transfer",
@@ -46,6 +51,7 @@ const WAITING_BYTES: usize = 512;
 /// A Jepsen event.
 pub(super) struct Event {
     pub(super) line: u64,
+    pub(super) index: Option<u64>,
     pub(super) time: Option<Nanos>,
     pub(super) process: String,
     /// `invoke`, `ok`, `fail` or `info`.
@@ -126,6 +132,8 @@ struct Open {
     key: Option<String>,
     value: Edn,
     line: u64,
+    /// Latest time up to the invocation.
+    time: Option<Nanos>,
 }
 
 /// Builder of a history from Jepsen events.
@@ -137,6 +145,7 @@ pub(super) struct Operations {
     bare_failure: BareFailure,
     reading: Reading,
     keys: Keys,
+    order: Order,
     waiting: Vec<Waiting>,
     /// True if the history only has returns of transactions.
     lacks_invocations: bool,
@@ -153,6 +162,7 @@ impl Operations {
             bare_failure,
             reading,
             keys: if reading == Reading::Verbatim { Keys::None } else { Keys::Open },
+            order: Order::default(),
             waiting: Vec::new(),
             lacks_invocations: false,
         }
@@ -169,7 +179,10 @@ impl Operations {
     }
 
     /// Processes the next event.
-    pub(super) fn event(&mut self, event: Event) -> Result<(), Error> {
+    pub(super) fn event(&mut self, mut event: Event) -> Result<(), Error> {
+        if self.reading == Reading::Interpreted && event.process != NEMESIS {
+            event.function.iter_mut().for_each(|function| function.make_ascii_lowercase());
+        }
         if self.keys == Keys::Open {
             match keys(&event) {
                 Keys::Open => {
@@ -203,6 +216,7 @@ impl Operations {
         }
         let mut history = self.recorder.finish();
         if self.reading == Reading::Interpreted {
+            infer_initial(&mut history);
             keep_observed_absences(&mut history);
         }
         Ok(history)
@@ -243,15 +257,20 @@ impl Operations {
             }
             return Ok(());
         }
-        // Porcupine's logs have the key in a separate field, and a missing key reads as the empty string.
+        if !["invoke", "ok", "fail", "info"].contains(&&*event.kind) {
+            return Err(format!("expected :invoke, :ok, :fail or :info, found :{}", event.kind));
+        }
+        // Without invocations, the order of the lines says nothing about real time.
+        if event.kind == "invoke" || !self.open.is_empty() {
+            let Event { index, time, .. } = event;
+            let invoked = self.open.get(&event.process).and_then(|open| open.time);
+            self.order.advance(Position { index, time, invoked, open: self.open.len() })?;
+        }
+
         let beside = event.key.is_some();
         let (key, value) = match event.key {
-            key if is_verbatim => (key, event.value),
-            Some(key) => {
-                self.recorder.header_mut().initial = "".into();
-                (Some(key), event.value)
-            }
-            None => self.split(&function, &event.kind, event.value)?,
+            None if !is_verbatim => self.split(&function, &event.kind, event.value)?,
+            key => (key, event.value),
         };
         if !is_verbatim && key.is_some() && (function == "txn" || function == "transfer") {
             return Err(format!("each :{function} has a key; split the history by key"));
@@ -286,7 +305,8 @@ impl Operations {
             if kafka::FUNCTIONS.contains(&&*function) {
                 self.recorder.operation_mut(&handle).session = self.consumers.get(&event.process).cloned();
             }
-            self.open.insert(event.process, Open { handle, function, key, value, line: event.line });
+            let time = self.recorder.latest();
+            self.open.insert(event.process, Open { handle, function, key, value, line: event.line, time });
             return Ok(());
         }
         let process = &event.process;
@@ -311,8 +331,8 @@ impl Operations {
         }
         let outcome = match event.kind.as_str() {
             "ok" if is_verbatim => Outcome::Ok(Reply::value(value.json())),
-            "ok" => Outcome::Ok(reply(&function, beside, &open.value, &value)?),
-            kind => self.failure(&open, kind, event.error, &value)?,
+            "ok" => Outcome::Ok(reply(&function, &open.value, &value)?),
+            kind => self.failure(&open, kind, event.error, &value),
         };
         self.mark(&open.handle, &function, event.is_final);
         self.recorder.complete_at(event.time, open.handle, outcome);
@@ -322,7 +342,7 @@ impl Operations {
     /// Records what an event tells about its test: a final read, or that the object is a set.
     fn mark(&mut self, handle: &Handle, function: &str, is_final: bool) {
         if is_final {
-            self.recorder.operation_mut(handle).call.more.insert("final".to_owned(), true.into());
+            self.recorder.operation_mut(handle).call.mark_final();
         }
         if function == "broadcast" {
             "set".clone_into(&mut self.recorder.header_mut().object);
@@ -330,13 +350,7 @@ impl Operations {
     }
 
     /// Converts a return that is not `:ok`.
-    fn failure(
-        &self,
-        open: &Open,
-        kind: &str,
-        error: Option<String>,
-        value: &Edn,
-    ) -> Result<Outcome, String> {
+    fn failure(&self, open: &Open, kind: &str, error: Option<String>, value: &Edn) -> Outcome {
         let is_cas = open.function == "cas" && self.reading == Reading::Interpreted;
         let reason = error.or_else(|| {
             // The reason may be in place of the value.
@@ -350,11 +364,10 @@ impl Operations {
         let has_polled = self.reading == Reading::Interpreted && kafka::has_records(value);
         match kind {
             // The consumer has moved before a later step failed, such as the commit of its offsets.
-            "fail" if has_polled => Ok(Outcome::Unknown { error: reason }),
-            "fail" if is_cas && compared => Ok(Outcome::Ok(Reply::value(false))),
-            "fail" => Ok(Outcome::Fail { error: reason }),
-            "info" => Ok(Outcome::Unknown { error: reason }),
-            other => Err(format!("expected :invoke, :ok, :fail or :info, found :{other}")),
+            "fail" if has_polled => Outcome::Unknown { error: reason },
+            "fail" if is_cas && compared => Outcome::Ok(Reply::value(false)),
+            "fail" => Outcome::Fail { error: reason },
+            _ => Outcome::Unknown { error: reason },
         }
     }
 
@@ -371,8 +384,7 @@ impl Operations {
         let outcome = match kind {
             "ok" => Outcome::Ok(Reply::value(operations.clone())),
             "fail" => Outcome::Fail { error },
-            "info" => Outcome::Unknown { error },
-            other => return Err(format!("expected :invoke, :ok, :fail or :info, found :{other}")),
+            _ => Outcome::Unknown { error },
         };
         self.recorder.header_mut().more.insert("real-time".to_owned(), Value::Bool(false));
         let mut call = Call::new("txn");
@@ -438,11 +450,23 @@ impl Operations {
     }
 }
 
+/// Sets the initial value of Porcupine's logs, in which a missing key reads as the empty string. Other stores
+/// with the same functions return nil.
+fn infer_initial(History { header, operations, .. }: &mut History) {
+    let is_of_porcupine = |operation: &Operation| {
+        matches!(&*operation.call.op, "get" | "put" | "append")
+            && operation.call.value.iter().chain(operation.answer()).all(Value::is_string)
+    };
+    if !operations.is_empty() && operations.iter().all(is_of_porcupine) {
+        header.initial = "".into();
+    }
+}
+
 /// Turns each failure that reports a missing value into a read with that answer. Jepsen ignores such
 /// failures, so a store that loses every write would pass.
 fn keep_observed_absences(history: &mut History) {
     // A set or a counter has no answer for a missing key.
-    let is_of_register = |op: &str| ["read", "write", "cas", "get", "put", "append"].contains(&op);
+    let is_of_register = |op: &str| ["read", "write", "cas", "get", "put", "append", "delete"].contains(&op);
     let has_registers = history.operations.iter().all(|operation| is_of_register(&operation.call.op));
     for Operation { call, outcome, .. } in &mut history.operations {
         let Outcome::Fail { error: Some(error) } = outcome else { continue };
@@ -450,7 +474,7 @@ fn keep_observed_absences(history: &mut History) {
         let mut words = error.split(|letter: char| !(letter.is_alphanumeric() || letter == '-'));
         let name = words.find(|word| !word.is_empty()).unwrap_or_default();
         match &*call.op {
-            "dequeue" if name == QUEUE_EMPTY => {}
+            "dequeue" | "pop" if name == QUEUE_EMPTY => {}
             "read" | "get" if has_registers && KEY_MISSING.contains(&name) => {}
             "cas" if has_registers && KEY_MISSING.contains(&name) => {
                 *call = Call { key: call.key.take(), ..Call::new("read") };
@@ -495,19 +519,18 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
     };
     let with_value = |op: &str| Ok(Call { value: Some(argument()?), ..Call::new(op) });
     match function {
-        "get" if has_key => Ok(Call::new("get")),
-        "put" | "append" if has_key => {
-            text(value)?;
-            with_value(function)
+        "get" | "delete" if has_key => Ok(Call::new(function)),
+        "put" | "append" if has_key => with_value(function),
+        "increment" | "decrement" | "inc" | "dec" => {
+            Ok(Call { value: argument().ok(), ..Call::new(function) })
         }
-        other if has_key => Err(format!("expected :get, :put or :append under :f, found :{other}")),
         // No object uses the argument of a read, but it shows that a guessed object is wrong.
         "read" if *value != Edn::Nil => with_value(function),
-        "read" | "dequeue" | "drain" | "acquire" | "release" | "generate" => Ok(Call::new(function)),
+        "read" | "dequeue" | "drain" | "pop" | "acquire" | "release" | "generate" => Ok(Call::new(function)),
         _ if kafka::FUNCTIONS.contains(&function) => kafka::call(function, value),
         "txn" if kafka::has_steps(value) => Err(kafka::NO_TRANSACTIONS.into()),
         "echo" => Ok(Call { value: Some(value.json()), ..Call::new(function) }),
-        "write" | "add" | "remove" | "enqueue" => with_value(function),
+        "write" | "add" | "remove" | "enqueue" | "push" => with_value(function),
         "broadcast" => with_value("add"),
         "cas" => match value {
             Edn::Sequence(pair) if pair.len() == 2 && pair[1] != Edn::Nil => {
@@ -530,26 +553,26 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
             Ok(call)
         }
         other => Err(format!(
-            "expected one of :{} under :f, found :{other}; other operations need a model of your own",
+            "expected one of :{} under :f, or :get, :put, :append or :delete with a :key, found :{other}; \
+             other operations need a model of your own",
             [&FUNCTIONS[..], &kafka::FUNCTIONS].concat().join(", :")
         )),
     }
 }
 
 /// Converts a successful return to a reply. `asked` is the value of the invocation.
-fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Reply, String> {
+fn reply(function: &str, asked: &Edn, value: &Edn) -> Result<Reply, String> {
     Ok(match function {
-        "get" if has_key => Reply::value(text(value)?),
         "drain" if matches!(value, Edn::Set(_)) => Reply {
             value: Some(value.json()),
             more: [("ordered".to_owned(), false.into())].into_iter().collect(),
         },
-        "read" | "dequeue" | "drain" | "generate" => Reply::value(value.json()),
+        "read" | "get" | "dequeue" | "drain" | "pop" | "generate" => Reply::value(value.json()),
         _ if kafka::FUNCTIONS.contains(&function) => kafka::reply(function, asked, value)?,
         // Maelstrom records the whole body of the reply.
         "echo" => Reply::value(value.field("echo").unwrap_or(value).json()),
         "cas" => Reply::value(*value != Edn::Bool(false)),
-        "enqueue" if *value == Edn::Bool(false) => Reply::value(false),
+        "enqueue" | "push" if *value == Edn::Bool(false) => Reply::value(false),
         "write" | "enqueue" if matches!((asked, value), (Edn::Integer(a), Edn::Integer(b)) if a != b) => {
             return Err(format!(
                 "this :{function} returns {}, but it was invoked with {}",
@@ -568,13 +591,6 @@ fn reply(function: &str, has_key: bool, asked: &Edn, value: &Edn) -> Result<Repl
         },
         _ => Reply::none(),
     })
-}
-
-fn text(value: &Edn) -> Result<&str, String> {
-    match value {
-        Edn::Text(text) => Ok(text),
-        other => Err(format!("expected a string under :value, found {}", other.json())),
-    }
 }
 
 /// Converts the micro-operations of a transaction to Synod's format.

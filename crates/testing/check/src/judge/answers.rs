@@ -5,11 +5,11 @@
 
 use serde_json::Value;
 
-use super::Object;
+use super::{Object, balances};
 use crate::Error;
 use crate::answer::explain::{client, counted, cut, key_name};
 use crate::answer::{Answer, Reason};
-use crate::history::{Call, History, Operation, Outcome};
+use crate::history::{Call, Header, History, Operation, Outcome};
 use crate::transactions::observed::check_matches_request;
 use rustc_hash::FxHashMap;
 
@@ -19,13 +19,14 @@ const MISMATCHED: &str = "mismatched answer";
 /// Returns the first impossible answer. `None` also if the history is that of another object.
 pub(super) fn first_impossible(history: &History, object: Object) -> Option<Reason> {
     let mut all = history.operations.iter().enumerate();
-    let (index, (name, words)) = all.find_map(|(index, found)| Some((index, impossible(object, found)?)))?;
+    let (index, (name, words)) =
+        all.find_map(|(index, found)| Some((index, impossible(&history.header, object, found)?)))?;
     let is_of_object = history.operations.iter().all(|operation| is_call_of(object, &operation.call));
     is_of_object.then(|| Reason::named(name, &[index], &words))
 }
 
 /// Returns the name of the anomaly and a sentence if the answer of an operation is impossible.
-fn impossible(object: Object, operation: &Operation) -> Option<(&'static str, String)> {
+fn impossible(header: &Header, object: Object, operation: &Operation) -> Option<(&'static str, String)> {
     let (call, Outcome::Ok(reply)) = (&operation.call, &operation.outcome) else { return None };
     let value = reply.value.as_ref()?;
     let is_not = |what: &str| (IMPOSSIBLE, format!("read {}, which is not {what}.", shown(value)));
@@ -42,6 +43,7 @@ fn impossible(object: Object, operation: &Operation) -> Option<(&'static str, St
         (Object::Bank, "read", _) if !value.as_object().is_some_and(|all| all.values().all(is_balance)) => {
             is_not("a whole number for each account")
         }
+        (Object::Bank, "read", _) => balances::broken(header, value)?,
         (Object::Etcd, "txn", Value::Bool(held)) => {
             let branch = call.more.get(if *held { "then" } else { "else" });
             let asked = branch.map_or(Some(0), |branch| branch.as_array().map(Vec::len))?;

@@ -111,7 +111,7 @@ const MODELS: &[(Consistency, &str, &[Consistency])] = &[
     (ParallelSnapshotIsolation, "parallel-snapshot-isolation", &[CausalCerone, UpdateAtomic]),
     (Prefix, "prefix", &[CausalCerone]),
     (CausalCerone, "causal-cerone", &[ReadAtomic]),
-    (UpdateAtomic, "update-atomic", &[ReadAtomic]),
+    (UpdateAtomic, "update-atomic", &[ReadAtomic, CursorStability]),
     (Conservation, "conservation", &[]),
     (Coordination, "coordination", &[]),
     (Uniqueness, "uniqueness", &[]),
@@ -148,6 +148,9 @@ const ALIASES: &[(&str, Consistency)] = &[
 ];
 
 impl Consistency {
+    /// Isolation levels that have an algorithm, but are not checked by default.
+    pub(super) const ON_REQUEST: [Consistency; 3] = [ParallelSnapshotIsolation, Prefix, CursorStability];
+
     /// Returns the model with this name. Elle's other names, such as `PL-2`, are accepted too.
     pub fn named(name: &str) -> Option<Consistency> {
         let mut all = MODELS.iter().map(|(model, name, _)| (*name, *model)).chain(ALIASES.iter().copied());
@@ -200,6 +203,9 @@ impl Consistency {
             StrongSnapshotIsolation => (Isolation::Snapshot, true, true),
             StrongSessionSnapshotIsolation => (Isolation::Snapshot, true, false),
             SnapshotIsolation => (Isolation::Snapshot, false, false),
+            ParallelSnapshotIsolation => (Isolation::ParallelSnapshot, false, false),
+            Prefix => (Isolation::Prefix, false, false),
+            CursorStability => (Isolation::CursorStability, false, false),
             ReadAtomic => (Isolation::ReadAtomic, false, false),
             MonotonicAtomicView => (Isolation::MonotonicAtomicView, false, false),
             StrongReadCommitted => (Isolation::ReadCommitted, true, true),
@@ -223,7 +229,10 @@ impl Consistency {
             _ => match level?.kind {
                 Isolation::Serializable => Family::Serial,
                 Isolation::Snapshot => Family::Snapshot,
+                Isolation::Prefix => Family::Prefix,
+                Isolation::ParallelSnapshot => Family::ParallelSnapshot,
                 Isolation::ReadAtomic => Family::Causal,
+                Isolation::CursorStability => Family::Cursor,
                 Isolation::MonotonicAtomicView | Isolation::ReadCommitted => Family::Committed,
                 Isolation::ReadUncommitted => Family::Uncommitted,
             },

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::Consistency;
 use crate::delivery::queue::is_draining;
-use crate::history::{Header, History, Outcome};
+use crate::history::{History, Outcome};
 
 /// Type of object that a history records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -153,35 +153,6 @@ impl Object {
     pub(crate) fn unknown(name: &str) -> String {
         let names = Object::names().collect::<Vec<_>>().join(", ");
         format!("line 1: the object {name:?} in the header is unknown; expected one of {names}")
-    }
-
-    /// Returns an error for a field of the header that the checks would otherwise ignore.
-    pub(crate) fn check_header(self, header: &Header) -> Result<(), String> {
-        for (field, value) in header.more.iter().filter(|(_, value)| !value.is_null()) {
-            let expected = match field.as_str() {
-                "real-time" | "expires" | "overdraft" if !value.is_boolean() => "true or false",
-                "revision" | "grace" | "drift-ppm" if value.as_i64().is_none_or(|number| number < 0) => {
-                    "a whole number"
-                }
-                _ => continue,
-            };
-            return Err(format!("`{field}` in the header must be {expected}, found {value}"));
-        }
-        let initial = &header.initial;
-        let expected = match self {
-            _ if initial.is_null() => return Ok(()),
-            // A bank checks its balances itself.
-            Object::Register | Object::Kv | Object::RwRegister | Object::Bank | Object::Custom => {
-                return Ok(());
-            }
-            Object::Counter if initial.is_i64() => return Ok(()),
-            Object::Set if initial.is_array() => return Ok(()),
-            Object::Counter => "an integer",
-            Object::Set => "an array",
-            _ if initial.as_array().is_some_and(Vec::is_empty) => return Ok(()),
-            _ => "absent, because it starts empty",
-        };
-        Err(format!("`initial` in the header of this {} must be {expected}; found {initial}", self.name()))
     }
 
     /// Models to check by default, strongest first.

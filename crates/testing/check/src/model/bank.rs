@@ -13,9 +13,9 @@ pub(super) type Balances = Vec<(String, i64)>;
 
 /// Accounts with integer balances.
 ///
-/// An account that the header's `initial` does not name starts at 0. With `"initial": "unknown"`, the first
-/// read in the linearization defines the balances. Overdrafts are allowed unless the header says
-/// `"overdraft": false`; then a transfer that exceeds the balance must be refused.
+/// An account that the header's `initial` does not name starts at 0. With `"initial": "unknown"`, or with
+/// only a `total`, the first read in the linearization defines the balances. Overdrafts are allowed unless
+/// the header says `"overdraft": false`; then a transfer that exceeds the balance must be refused.
 #[derive(Clone, Debug)]
 pub struct Bank {
     /// `None` if unknown.
@@ -81,25 +81,18 @@ impl Bank {
     /// Creates the model from a history's header.
     ///
     /// # Errors
-    /// Fails if `initial` is not null, an object of integers or "unknown", or if it is "unknown" although
-    /// overdrafts are refused.
+    /// Fails if `initial` is not null, an object of integers or "unknown".
     pub fn of(history: &History) -> Result<Bank, crate::Error> {
         let malformed =
             |problem: String| crate::Error::Malformed { line: 1, problem: format!("`initial`: {problem}") };
-        let covered = history.header.more.get("overdraft") == Some(&Value::Bool(false));
         let initial = match &history.header.initial {
-            Value::Null if history.header.is_of_jepsen() => None,
+            Value::Null if history.header.is_of_jepsen() || history.header.more.contains_key("total") => None,
             Value::Null => Some(Vec::new()),
             Value::String(unknown) if unknown == UNKNOWN_BALANCES => None,
             other => Some(balances(other).map_err(malformed)?),
         };
-        if covered && initial.is_none() {
-            return Err(malformed(
-                "the initial balances must be known if `overdraft` is false; add the balance of each \
-                account to `initial`"
-                    .into(),
-            ));
-        }
+        // Without the balances, it is not known which transfers must be refused.
+        let covered = history.header.more.get("overdraft") == Some(&Value::Bool(false)) && initial.is_some();
         Ok(Bank { initial, covered })
     }
 

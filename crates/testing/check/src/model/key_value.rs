@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use super::{Entry, InvalidOperation, Model, Shortcut};
 use crate::history::{Call, History, Reply};
-use crate::model::shortcuts::{pieces, zones};
+use crate::model::shortcuts::{overwritten, pieces, zones};
 use rustc_hash::FxHashSet;
 
 /// Registers and key-value stores: `get` (or `read`), `put` (or `write`), `delete`, `cas`, `append`.
 ///
 /// Each key is an independent register; operations without a key share one register. A key that does not
-/// exist reads as null. Values are arbitrary JSON and are compared as JSON values, so 1 and 1.0 differ.
+/// exist reads as null. Values are arbitrary JSON.
 /// `append` works on strings, and a missing key counts as the empty string.
 #[derive(Clone, Debug, Default)]
 pub struct KeyValue {
@@ -240,8 +240,13 @@ impl Model for KeyValue {
     /// Uses zones if every value is written once (Gibbons and Korach 1997).
     fn shortcut(&self, entries: &[Entry<KeyValue>], _stop: &mut dyn FnMut() -> bool) -> Shortcut {
         let appends = entries.iter().any(|entry| matches!(entry.op, KeyValueOp::Append(..)));
-        let decide = if appends { pieces::decide } else { zones::decide };
-        decide(&self.initial, entries)
+        if appends {
+            return pieces::decide(&self.initial, entries);
+        }
+        match zones::decide(&self.initial, entries) {
+            Shortcut::None => overwritten::find(&self.initial, entries),
+            decided => decided,
+        }
     }
 
     fn state_bytes(&self, state: &Value) -> usize {

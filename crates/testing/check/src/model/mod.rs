@@ -69,6 +69,8 @@ pub enum Shortcut {
     /// Not linearizable: these operations show the anomaly with this name and description. The last one fits
     /// nowhere. Fewer may suffice.
     Anomaly(Vec<u32>, &'static str, String),
+    /// The same, but a search gives better evidence if it ends soon.
+    Fallback(Vec<u32>, &'static str, String),
     /// Not linearizable: the history up to the return of this operation has no order.
     Stuck(u32),
 }

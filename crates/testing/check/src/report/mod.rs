@@ -36,10 +36,14 @@ pub fn text(judgement: &Judgement) -> String {
         };
         writeln!(text, "  {:width$}  {mark:7}  {since}{words}", finding.model.name()).expect("memory");
     }
+    writeln!(text, "\n{}", judgement.coverage).expect("memory");
+    for remark in &judgement.remarks {
+        writeln!(text, "{remark}").expect("memory");
+    }
     let strongest = judgement.strongest();
     if !strongest.is_empty() {
         let names: Vec<&str> = strongest.iter().map(|model| model.name()).collect();
-        writeln!(text, "\nStrongest that hold: {}.", names.join(", ")).expect("memory");
+        writeln!(text, "Strongest that hold: {}.", names.join(", ")).expect("memory");
     }
     if let Some(anomalies) = &judgement.anomalies {
         writeln!(text, "\n{anomalies}").expect("memory");
@@ -107,6 +111,13 @@ pub fn json(history: &History, judgement: &Judgement) -> Value {
         "object": judgement.object.name(),
         "operations": judgement.operations,
         "succeeded": judgement.succeeded,
+        "exercised": {
+            "reads": judgement.coverage.reads,
+            "writes": judgement.coverage.writes,
+            "keys-written": judgement.coverage.keys_written,
+            "keys-unread": judgement.coverage.keys_unread,
+        },
+        "remarks": judgement.remarks,
         "events": judgement.events,
         "strongest": strongest,
         "models": judgement.findings.iter().map(finding).collect::<Vec<Value>>(),

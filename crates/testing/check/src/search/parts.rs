@@ -25,6 +25,10 @@ const PARALLEL_ENTRIES_MIN: usize = 2_048;
 /// Interval between two calls of the caller's `stop` while threads are working.
 const STOP_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Maximum number of operations, and of configurations, in a search for better evidence of a known violation.
+const BRIEF_ENTRIES_MAX: usize = 200;
+const BRIEF_CONFIGURATIONS_MAX: u64 = 100_000;
+
 /// One decoded part of a history. `operations[i]` is the operation with the number `i` in `entries`.
 pub(super) struct Part<'a> {
     pub(super) name: Option<String>,
@@ -240,6 +244,9 @@ fn decide_within(entries: &dyn Operations, budget: &mut Budget<'_>) -> Decided {
         }
         Shortcut::Few(kept, words) => return Decided::Few(kept, None, words),
         Shortcut::Anomaly(kept, name, words) => return Decided::Few(kept, Some(name), words),
+        Shortcut::Fallback(kept, name, words) => {
+            return brief_refutation(entries, budget).unwrap_or(Decided::Few(kept, Some(name), words));
+        }
         Shortcut::Stuck(blocked) => return Decided::Short((0..entries.count() as u32).collect(), blocked),
         Shortcut::None => {}
     }
@@ -248,4 +255,17 @@ fn decide_within(entries: &dyn Operations, budget: &mut Budget<'_>) -> Decided {
         (Answer::Impossible(furthest), states) => Decided::Impossible(furthest, states),
         (Answer::Exhausted(why, furthest), _) => Decided::Exhausted(why, furthest),
     }
+}
+
+/// Searches a short part for its earliest contradiction, unless that takes long.
+fn brief_refutation(entries: &dyn Operations, budget: &mut Budget<'_>) -> Option<Decided> {
+    if entries.count() > BRIEF_ENTRIES_MAX {
+        return None;
+    }
+    let mut brief =
+        Budget::of(budget.configurations.min(BRIEF_CONFIGURATIONS_MAX), budget.bytes, budget.stop);
+    let (answer, states) = entries.search(&mut brief);
+    budget.spent += brief.spent;
+    let Answer::Impossible(furthest) = answer else { return None };
+    Some(Decided::Impossible(furthest, states))
 }

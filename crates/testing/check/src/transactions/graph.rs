@@ -1,6 +1,7 @@
 //! Directed graphs: topological order, cycles and shortest paths.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 
 /// An immutable graph in compressed sparse row format.
 pub(crate) struct Graph {
@@ -52,6 +53,25 @@ impl Graph {
             at += 1;
         }
         if order.len() == self.nodes() { Ok(order) } else { Err(()) }
+    }
+
+    /// Returns a topological order in which low numbers come first, or `None` if the graph has a cycle.
+    pub(crate) fn sorted_by_number(&self) -> Option<Vec<u32>> {
+        let mut waits = vec![0u32; self.nodes()];
+        self.targets.iter().for_each(|target| waits[*target as usize] += 1);
+        let mut ready: BinaryHeap<Reverse<u32>> =
+            (0..self.nodes() as u32).filter(|node| waits[*node as usize] == 0).map(Reverse).collect();
+        let mut order = Vec::with_capacity(self.nodes());
+        while let Some(Reverse(node)) = ready.pop() {
+            order.push(node);
+            for next in self.next(node) {
+                waits[*next as usize] -= 1;
+                if waits[*next as usize] == 0 {
+                    ready.push(Reverse(*next));
+                }
+            }
+        }
+        (order.len() == self.nodes()).then_some(order)
     }
 
     /// Returns a short cycle as a list of nodes, or `None`. It is the shortest through any of the first nodes

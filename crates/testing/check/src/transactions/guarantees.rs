@@ -14,7 +14,7 @@
 //! memory implies them. The last two require one order for all sessions. Constraints never span several keys,
 //! because a server's contents are only visible through reads of single keys.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde_json::Value;
 
@@ -25,6 +25,9 @@ use crate::answer::{Answer, Dependency, Link, Reason};
 use crate::history::{History, Operation, OperationIndex, Outcome};
 use crate::model::NEVER;
 use rustc_hash::FxHashMap;
+
+/// Part of the words of [`eventual`] if the history does not show that the replicas agree.
+pub(crate) const AGREEMENT_UNTESTED: &str = "agreement is not tested";
 
 /// A session guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,6 +205,7 @@ fn circle(history: &History, observed: &Observed, older: &[Older]) -> Option<Rea
 /// knows which reads are final: any other may be stale, because the model has no deadline.
 pub(crate) fn eventual(history: &History) -> Answer {
     let mut written: HashMap<(&str, &Value), bool> = HashMap::new();
+    let mut in_doubt: HashSet<(&str, &Value)> = HashSet::new();
     let mut quiet_from = 0;
     let mut parsed: Vec<(usize, &Operation, Vec<Micro<'_>>)> = Vec::new();
     for (index, operation) in history.operations.iter().enumerate() {
@@ -218,11 +222,11 @@ pub(crate) fn eventual(history: &History) -> Answer {
             if let Micro::Write(key, value) = micro {
                 let possible = written.entry((key, value)).or_default();
                 *possible |= !failed;
-                let unknown = matches!(operation.outcome, Outcome::Unknown { .. });
-                let until = operation.returned.map_or(u64::MAX, |returned| returned.order);
+                if matches!(operation.outcome, Outcome::Unknown { .. }) {
+                    in_doubt.insert((key, value));
+                }
                 if !failed {
-                    // A write of unknown outcome may take effect at any later time.
-                    quiet_from = quiet_from.max(if unknown { u64::MAX } else { until });
+                    quiet_from = quiet_from.max(operation.returned.unwrap_or(operation.invoked).order);
                 }
             }
         }
@@ -243,8 +247,14 @@ pub(crate) fn eventual(history: &History) -> Answer {
         }
     }
     let mut of_key: HashMap<&str, (&Value, usize)> = HashMap::new();
-    for ((key, ..), (value, index)) in &finals {
+    // A write of unknown outcome may take effect at any later time, so its value is compared last.
+    let (doubtful, certain): (Vec<_>, Vec<_>) =
+        finals.iter().partition(|((key, ..), (value, _))| in_doubt.contains(&(*key, *value)));
+    for ((key, ..), (value, index)) in certain.into_iter().chain(doubtful) {
         match of_key.get(key) {
+            Some((other, _)) if other != value && in_doubt.contains(&(*key, *value)) => {
+                return untested("a write of unknown outcome may explain that the final reads differ");
+            }
             Some((other, by)) if other != value => {
                 let words = format!(
                     "These are final reads of {} after the last write, and they disagree.",
@@ -257,19 +267,16 @@ pub(crate) fn eventual(history: &History) -> Answer {
             _ => drop(of_key.insert(key, (value, *index))),
         }
     }
-    match (quiet_from, of_key.len()) {
-        (u64::MAX, _) => Answer::yes(
-            "every read value was written; agreement is not tested, because a write of unknown outcome may \
-             still take effect",
-        ),
-        (_, 0) => Answer::yes(
-            "every read value was written; agreement is not tested, because no read after the last write is \
-             marked as final",
-        ),
-        (_, keys) => Answer::yes(format!(
+    match of_key.len() {
+        0 => untested("no read after the last write is marked as final"),
+        keys => Answer::yes(format!(
             "every read value was written, and the final reads after the last write agree (keys: {keys})"
         )),
     }
+}
+
+fn untested(why: &str) -> Answer {
+    Answer::yes(format!("every read value was written; {AGREEMENT_UNTESTED}, because {why}"))
 }
 
 /// Writes that a `cas` or `delete` may have made; `None` for other operations. Their reads do not matter
@@ -291,7 +298,8 @@ pub(crate) fn conservation(history: &History) -> Answer {
         let balances = value.as_object()?.values().filter(|balance| !balance.is_null());
         balances.map(Value::as_i64).try_fold(0i64, |sum, balance| sum.checked_add(balance?))
     };
-    let mut first: Option<(i64, Option<usize>)> = sum(&history.header.initial).map(|total| (total, None));
+    let stated = history.header.more.get("total").and_then(Value::as_i64).or(sum(&history.header.initial));
+    let mut first: Option<(i64, Option<usize>)> = stated.map(|total| (total, None));
     let mut reads = 0u64;
     for (index, operation) in history.operations.iter().enumerate() {
         let (Outcome::Ok(reply), "read") = (&operation.outcome, &*operation.call.op) else { continue };

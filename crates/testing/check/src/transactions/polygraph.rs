@@ -14,13 +14,13 @@
 //!
 //! Every order that is found is replayed.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 use super::acyclic::{Constraints, Solved, solve};
 use super::graph::Graph;
 use super::infer::{ReadersOf, readers};
 use super::observed::{Observed, Transaction};
+use super::reach::{Layout, Reach};
 use super::serial::{Wanted, real_time};
 use crate::search::limits::{OUT_OF_MEMORY, STOPPED};
 
@@ -54,13 +54,17 @@ pub(super) fn decide(
     let events = Events { snapshots: wanted.snapshots, transactions: observed.transactions.len() as u32 };
     let nodes = events.count() + moments.0;
     let pairs = pairs(observed);
-    if pairs.len() > PAIRS_MAX || Reach::bytes(nodes) + pairs.len() * size_of::<Pair>() > bytes_max / 2 {
+    let chain_of = |node| events.transaction(node).map(|index| observed.transactions[index as usize].chain);
+    // The points in real time are one more chain.
+    let chains = (0..nodes as u32).map(|node| chain_of(node).unwrap_or(observed.chains as u32));
+    let layout = Layout::new(chains.collect(), observed.chains + 1);
+    if pairs.len() > PAIRS_MAX || layout.bytes() + pairs.len() * size_of::<Pair>() > bytes_max / 2 {
         return Decided::TooLarge;
     }
     let readers = readers(observed);
     let known = events.known(observed, &readers, moments.1);
     let mut polygraph = Polygraph { observed, events, nodes, readers, known, pairs, forced: Vec::new() };
-    if let Some(decided) = polygraph.prune(bytes_max / 4, stop) {
+    if let Some(decided) = polygraph.prune(&layout, bytes_max / 4, stop) {
         return decided;
     }
     let mut constraints = Constraints::new();
@@ -71,7 +75,9 @@ pub(super) fn decide(
     if constraints.bytes() > bytes_max / 4 {
         return Decided::Spent(OUT_OF_MEMORY);
     }
-    let Some(order) = polygraph.sorted() else { return Decided::Impossible(polygraph.all()) };
+    let Some(order) = polygraph.graph().sorted_by_number() else {
+        return Decided::Impossible(polygraph.all());
+    };
     let known = polygraph.known.iter().map(|edge| (edge.from, edge.to));
     match solve(&order, known, &constraints, bytes_max / 2, stop) {
         Solved::Order(order) => polygraph.replayed(&order, wanted),
@@ -196,12 +202,18 @@ impl Polygraph<'_> {
 
     /// Decides pairs until there are no more whose one order is impossible. Returns the result if neither
     /// order is possible, or if a limit was reached. `bytes_max` applies to the edges.
-    fn prune(&mut self, bytes_max: usize, stop: &mut dyn FnMut() -> bool) -> Option<Decided> {
+    fn prune(
+        &mut self,
+        layout: &Layout,
+        bytes_max: usize,
+        stop: &mut dyn FnMut() -> bool,
+    ) -> Option<Decided> {
         loop {
-            let Some(order) = self.sorted() else {
+            let graph = self.graph();
+            let Some(order) = graph.sorted_by_number() else {
                 return Some(Decided::Impossible(self.explain_cycle()));
             };
-            let Some(reach) = Reach::of(self.nodes, &order, &self.known, stop) else {
+            let Some(reach) = Reach::of(layout, &graph, &order, stop) else {
                 return Some(Decided::Spent(STOPPED));
             };
             let before = self.known.len();
@@ -242,27 +254,6 @@ impl Polygraph<'_> {
                 return None;
             }
         }
-    }
-
-    /// Returns a topological order of the known edges in which early transactions come first. `None` if they
-    /// have a cycle.
-    fn sorted(&self) -> Option<Vec<u32>> {
-        let graph = self.graph();
-        let mut waits = vec![0u32; self.nodes];
-        self.known.iter().for_each(|edge| waits[edge.to as usize] += 1);
-        let mut ready: BinaryHeap<Reverse<u32>> =
-            (0..self.nodes as u32).filter(|node| waits[*node as usize] == 0).map(Reverse).collect();
-        let mut order = Vec::with_capacity(self.nodes);
-        while let Some(Reverse(node)) = ready.pop() {
-            order.push(node);
-            for next in graph.next(node) {
-                waits[*next as usize] -= 1;
-                if waits[*next as usize] == 0 {
-                    ready.push(Reverse(*next));
-                }
-            }
-        }
-        (order.len() == self.nodes).then_some(order)
     }
 
     fn graph(&self) -> Graph {
@@ -392,58 +383,4 @@ fn path(next: &[Vec<Edge>], from: u32, to: u32, before: u32) -> Option<Vec<Edge>
         }
     }
     None
-}
-
-/// Reachability between all nodes, as bits.
-struct Reach {
-    words: usize,
-    bits: Vec<u64>,
-}
-
-impl Reach {
-    fn bytes(nodes: usize) -> usize {
-        nodes.div_ceil(64).saturating_mul(nodes).saturating_mul(8)
-    }
-
-    /// `order` must be a topological order of the edges. `None` if it was stopped.
-    fn of(nodes: usize, order: &[u32], edges: &[Edge], stop: &mut dyn FnMut() -> bool) -> Option<Reach> {
-        let graph = Graph::new(nodes, edges.iter().map(|edge| (edge.from, edge.to)));
-        let words = nodes.div_ceil(64);
-        let mut reach = Reach { words, bits: vec![0; words * nodes] };
-        let mut row = vec![0u64; words];
-        let mut place = vec![0u32; nodes];
-        (0..).zip(order).for_each(|(at, node)| place[*node as usize] = at);
-        let mut targets: Vec<u32> = Vec::new();
-        for (done, node) in order.iter().rev().enumerate() {
-            if done.is_multiple_of(STOP_INTERVAL) && stop() {
-                return None;
-            }
-            row.fill(0);
-            targets.clear();
-            targets.extend(graph.next(*node));
-            // The nearest first: they often lead to the others, and then these add nothing.
-            targets.sort_unstable_by_key(|next| place[*next as usize]);
-            for next in &targets {
-                if row[*next as usize / 64] & (1 << (next % 64)) != 0 {
-                    continue;
-                }
-                row[*next as usize / 64] |= 1 << (next % 64);
-                let start = *next as usize * words;
-                row.iter_mut().zip(&reach.bits[start..start + words]).for_each(|(own, next)| *own |= next);
-            }
-            let start = *node as usize * words;
-            reach.bits[start..start + words].copy_from_slice(&row);
-        }
-        Some(reach)
-    }
-
-    /// True if there is a path.
-    fn has(&self, from: u32, to: u32) -> bool {
-        self.bits[from as usize * self.words + to as usize / 64] & (1 << (to % 64)) != 0
-    }
-
-    /// True if an edge would close a cycle.
-    fn closes(&self, from: u32, to: u32) -> bool {
-        from == to || self.has(to, from)
-    }
 }

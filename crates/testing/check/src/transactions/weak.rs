@@ -1,4 +1,5 @@
-//! The isolation levels below snapshot isolation, for registers whose values are written once.
+//! The isolation levels up to read atomic, except cursor stability, for registers whose values are written
+//! once.
 //!
 //! Each level holds if its constraints between transactions have no cycle. Any topological order is then an
 //! order of the versions.

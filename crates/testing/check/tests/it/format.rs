@@ -36,7 +36,7 @@ fn errors_contain_the_line_and_the_expected_value() {
         (&[HEADER, PUT, r#"{"event":"ok","id":4,"time":6}"#], 3, "sort the lines by time"),
         (&[HEADER, r#"{"event":"ok","id":-1}"#], 2, "from 0 to"),
         (&[HEADER, r#"{"event":"ok","id":1,"time":1.5}"#], 2, "whole number of nanoseconds"),
-        (&[HEADER, r#"{"event":"invoke","id":1,"client":7,"op":"get"}"#], 2, "expected a string"),
+        (&[HEADER, r#"{"event":"invoke","id":1,"client":true,"op":"get"}"#], 2, "expected a string"),
         (&[HEADER, r#"{"event":"invoke","id":1,"client":"a"}"#], 2, "`op` is missing"),
         (&[HEADER, r#"{"event":"note"}"#], 2, "`text`"),
     ];

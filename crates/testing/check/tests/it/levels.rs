@@ -524,6 +524,92 @@ fn weak_levels_of_registers_are_those_of_brute_force() {
     counts.check(100);
 }
 
+/// Returns true if a transaction may follow the `earlier` ones, each with the set of those that it sees, and
+/// see this set of them.
+type Visibility = fn(txn: &Txn, earlier: &[(&Txn, Bits)], sees: Bits) -> bool;
+
+fn is_prefix(_: &Txn, _: &[(&Txn, Bits)], sees: Bits) -> bool {
+    (sees + 1).is_power_of_two()
+}
+
+fn is_parallel_snapshot(txn: &Txn, earlier: &[(&Txn, Bits)], sees: Bits) -> bool {
+    earlier.iter().enumerate().all(|(at, (other, its_past))| {
+        let conflicts = (0..KEYS.len()).any(|key| writes(txn, key) && writes(other, key));
+        if sees & 1 << at == 0 { !conflicts } else { its_past & !sees == 0 }
+    })
+}
+
+fn writes(txn: &Txn, key: usize) -> bool {
+    txn.ops.iter().any(|op| op.0 == 'w' && op.1 == key)
+}
+
+/// Tries every order of commits and every visibility (Cerone, Bernardi and Gotsman, CONCUR 2015).
+fn has_visibility(rest: &[&Txn], earlier: &[(&Txn, Bits)], allows: Visibility, append: bool) -> bool {
+    let explains = |txn: &Txn, sees: Bits| {
+        let visible = earlier.iter().enumerate().filter(|(at, _)| sees & 1 << at != 0);
+        let snapshot = visible.fold(Store::new(), |store, (_, (other, _))| {
+            apply(&Txn { known: false, ..(*other).clone() }, &store, &store, append)
+                .expect("it reads nothing")
+        });
+        apply(txn, &snapshot, &snapshot, append).is_some()
+    };
+    rest.iter().all(|txn| !txn.known)
+        || (0..rest.len()).any(|at| {
+            let others = [&rest[..at], &rest[at + 1..]].concat();
+            (0..1 << earlier.len())
+                .filter(|sees| allows(rest[at], earlier, *sees) && explains(rest[at], *sees))
+                .any(|sees| has_visibility(&others, &[earlier, &[(rest[at], sees)]].concat(), allows, append))
+        })
+}
+
+/// True if there is an order of commits under read committed in which each write of a register directly
+/// follows the versions that its transaction has read.
+fn has_stable_cursors(rest: &[&Txn], earlier: &[&Txn]) -> bool {
+    let is_stable = |txn: &Txn| {
+        let mut updated = txn.clone();
+        updated.ops.retain(|op| writes(txn, op.1));
+        let store = earlier.iter().fold(Store::new(), |store, other| {
+            apply(&Txn { known: false, ..(*other).clone() }, &store, &store, false).expect("it reads nothing")
+        });
+        has_views(txn, earlier, |_, _| true) && apply(&updated, &store, &store, false).is_some()
+    };
+    rest.iter().all(|txn| !txn.known)
+        || (0..rest.len()).filter(|at| is_stable(rest[*at])).any(|at| {
+            has_stable_cursors(&[&rest[..at], &rest[at + 1..]].concat(), &[earlier, &[rest[at]]].concat())
+        })
+}
+
+#[test]
+fn prefix_parallel_snapshots_and_cursor_stability_are_those_of_brute_force() {
+    for append in [false, true] {
+        let mut counts = Counts::default();
+        for seed in 400_000..404_000 {
+            let random = &mut Random(seed);
+            let count = 3 + random.below(3) as usize;
+            let (mut history, mut txns) = transactions(random, count, append, false);
+            scramble(random, &mut history, &mut txns, append);
+            let all: Vec<&Txn> = txns.iter().collect();
+            let holds = |allows| has_visibility(&all, &[], allows, append);
+            counts.compare(&history, Consistency::ParallelSnapshotIsolation, holds(is_parallel_snapshot));
+            // A read of a list after an own append shows a version, which has to fit the order of all
+            // versions.
+            let rereads = |txn: &Txn| {
+                (0..txn.ops.len()).any(|at| {
+                    txn.ops[at].0 == 'r'
+                        && txn.ops[..at].iter().any(|op| op.0 == 'w' && op.1 == txn.ops[at].1)
+                })
+            };
+            if !(append && txns.iter().any(rereads)) {
+                counts.compare(&history, Consistency::Prefix, holds(is_prefix));
+            }
+            if !append {
+                counts.compare(&history, Consistency::CursorStability, has_stable_cursors(&all, &[]));
+            }
+        }
+        counts.check(100);
+    }
+}
+
 /// A set of operations as bits.
 type Bits = u32;
 

@@ -18,3 +18,4 @@ mod paused;
 mod planted;
 mod report;
 mod threads;
+mod verdicts;

@@ -357,7 +357,7 @@ fn notations_of_edn() {
         (get("\"7\"", "\"x\""), Violated),
         (get("\"7\"", "\"\""), Holds),
         (get("\"8\"", "\"\""), Unusable("get 8")),
-        ("{:process 1 :type :invoke :f :read :key \"7\"}".to_owned(), Unusable(":get")),
+        ("{:process 1 :type :invoke :f :get}".to_owned(), Unusable("with a :key")),
     ];
     assert_all(&cases);
 }
@@ -454,7 +454,7 @@ fn jepsens_operations_in_json() {
         (array(&all("9")), Violated),
         (array(&all("null")), Violated),
         (array(&all("\"1\"")), Violated),
-        (array(&all("1.0")), Violated),
+        (array(&all("1.0")), Holds),
         (array(&all("[1]")), Unusable("suggest a register")),
         (all("9").join("\n"), Violated),
         (all("9").concat(), Violated),
@@ -891,9 +891,9 @@ fn our_own_lines() {
         (
             ours(
                 "\"object\":\"bank\",\"initial\":\"unknown\",\"overdraft\":false",
-                &[("b", r#""op":"read""#, ",\"value\":{\"x\":5}")],
+                &[("b", r#""op":"read""#, ",\"value\":{\"x\":-5}")],
             ),
-            Unusable("`initial`"),
+            Violated,
         ),
         (
             ours("\"object\":\"bank\",\"initial\":7", &[("b", r#""op":"read""#, ",\"value\":{\"x\":5}")]),
@@ -1097,7 +1097,7 @@ fn no_field_of_a_header_is_ignored() {
     let with = |header| ours(header, &[("a", r#""op":"read""#, r#","value":0"#)]);
     assert_all(&[
         (with(r#""object":"Counter""#), Unusable("expected one of")),
-        (with(r#""object":"counter","initial":5.0"#), Unusable("an integer")),
+        (with(r#""object":"counter","initial":5.5"#), Unusable("an integer")),
         (with(r#""object":"set","initial":1"#), Unusable("an array")),
         (with(r#""object":"queue","initial":[1]"#), Unusable("starts empty")),
         (with(r#""object":"etcd","revision":"7""#), Unusable("a whole number")),

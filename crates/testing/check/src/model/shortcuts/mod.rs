@@ -8,6 +8,7 @@ mod gaps;
 pub(super) mod growing;
 pub(super) mod holding;
 pub(super) mod lifo;
+pub(super) mod overwritten;
 pub(super) mod pieces;
 pub(super) mod revisions;
 mod spans;

@@ -1,12 +1,15 @@
 //! Decides isolation levels on the dependency graph, and explains its cycles.
 
-use super::{CONFLICT, Dependencies, Edge, REAL_TIME, RW, SESSION, THROUGH, WR, WW};
+use super::lists::Micro;
+use super::{CONFLICT, Dependencies, Edge, REAL_TIME, RW, SESSION, STALE_UPDATE, THROUGH, WR, WW};
 use crate::answer::explain::{key_name, returned};
 use crate::answer::{Answer, Dependency, Link, Reason, anomaly};
 use crate::history::OperationIndex;
 use crate::model::sort_by_time;
 use crate::transactions::acyclic::{Constraints, Solved, solve};
 use crate::transactions::graph::Graph;
+use crate::transactions::observed::Read;
+use crate::transactions::parallel_snapshot::{self, Accesses};
 use crate::transactions::{Isolation, Level};
 
 /// Maximum number of pairs of appends to one list that no read shows.
@@ -29,8 +32,12 @@ impl Dependencies<'_> {
             return Answer::No(found);
         }
         let mut kinds = if is_dirty { WW } else { WW | WR };
-        if level.kind >= Isolation::Snapshot {
-            kinds |= RW | THROUGH;
+        match level.kind {
+            Isolation::Prefix => return self.prefix(),
+            Isolation::ParallelSnapshot => return self.parallel_snapshot(),
+            Isolation::CursorStability => kinds |= CONFLICT | STALE_UPDATE,
+            Isolation::Snapshot | Isolation::Serializable => kinds |= RW | THROUGH,
+            _ => {}
         }
         match &self.overlap {
             None if level.sessions => kinds |= SESSION,
@@ -60,6 +67,56 @@ impl Dependencies<'_> {
                 Answer::No(self.reason(&cycle, kinds))
             }
         }
+    }
+
+    /// Checks prefix consistency on a graph with two nodes for each transaction: its begin and its commit.
+    fn prefix(&self) -> Answer {
+        let count = self.nodes as u32;
+        let edges = self.edges.iter().filter_map(|edge| match edge.kind {
+            RW => Some((edge.from, edge.to + count)),
+            WR => Some((edge.from + count, edge.to)),
+            WW | THROUGH => Some((edge.from + count, edge.to + count)),
+            _ => None,
+        });
+        let edges = edges.chain((0..count).map(|node| (node, node + count)));
+        let Some(events) = Graph::new(self.nodes * 2, edges).cycle() else {
+            return Answer::yes(Isolation::Prefix.words());
+        };
+        let steps =
+            events.iter().zip(events.iter().cycle().skip(1)).map(|(from, to)| (from % count, to % count));
+        let cycle: Vec<u32> = steps.filter(|(from, to)| from != to).map(|(from, _)| from).collect();
+        Answer::No(self.reason(&cycle, WW | WR | RW | THROUGH))
+    }
+
+    fn parallel_snapshot(&self) -> Answer {
+        let transactions: Vec<Accesses> = self.operations.iter().map(|index| self.accesses(*index)).collect();
+        let known = self.edges.iter().filter(|edge| edge.kind & (WW | WR) != 0);
+        parallel_snapshot::decide(
+            &transactions,
+            known.map(|edge| (edge.from, edge.to)).collect(),
+            &mut || false,
+        )
+    }
+
+    /// Treats each list as a register, whose version is its last element.
+    fn accesses(&self, operation: OperationIndex) -> Accesses {
+        let mut accesses = Accesses { operation, reads: Vec::new(), writes: Vec::new() };
+        for micro in self.parsed.of(operation.0 as u32) {
+            match *micro {
+                Micro::Append(key, _) if accesses.writes.contains(&key) => {}
+                Micro::Append(key, _) => accesses.writes.push(key),
+                Micro::Read(key, elements) => {
+                    let list = &self.lists[key as usize];
+                    let appended = elements.iter().rev().filter_map(|element| list.find(element, 0));
+                    let mut writers =
+                        appended.map(|at| OperationIndex(list.all[at as usize].operation as usize));
+                    let writer = writers.find(|writer| *writer != operation);
+                    let from = writer.and_then(|writer| self.operations.binary_search(&writer).ok());
+                    accesses.reads.push(Read { key, from: from.map(|from| from as u32) });
+                }
+            }
+        }
+        accesses
     }
 
     /// Checks snapshot isolation on a graph with two copies of each node. One is reached by rw edges, and no
@@ -156,7 +213,8 @@ impl Dependencies<'_> {
             let [from, to] = [from, to].map(|node| self.operations[*node as usize]);
             Link { from, to, dependency, why }
         });
-        let links: Vec<Link> = links.collect();
+        let mut links: Vec<Link> = links.collect();
+        name_conflicts(&mut links);
         let mut operations: Vec<OperationIndex> =
             own.iter().map(|node| self.operations[*node as usize]).collect();
         operations.sort_unstable();
@@ -184,9 +242,11 @@ impl Dependencies<'_> {
         match edge.kind {
             WW => (Dependency::WriteWrite, format!("the second appended to {key} after the first")),
             WR => (Dependency::WriteRead, format!("the second read what the first appended to {key}")),
-            RW => (Dependency::ReadWrite, format!("the first read {key} without what the second appended")),
+            RW | STALE_UPDATE => {
+                (Dependency::ReadWrite, format!("the first read {key} without what the second appended"))
+            }
             CONFLICT => (
-                Dependency::WriteWrite,
+                Dependency::Inferred,
                 format!("both appended to {key}, and the first did not see the second"),
             ),
             SESSION => (Dependency::Session, "both are of one session, in this order".to_owned()),
@@ -198,5 +258,16 @@ impl Dependencies<'_> {
         edge.kind == RW
             && edge.to as usize >= self.operations.len()
             && self.edges.iter().any(|next| next.kind == THROUGH && next.from == edge.to && next.to == to)
+    }
+}
+
+/// Gives each conflict in a cycle its kind. No read shows the order of its two appends. Either the first came
+/// first, which is a ww dependency, or the two form a cycle of their own with one anti-dependency. So the
+/// cycle may only be classified as one that has an anti-dependency.
+fn name_conflicts(cycle: &mut [Link]) {
+    let mut has_anti = cycle.iter().any(|link| link.dependency == Dependency::ReadWrite);
+    for link in cycle.iter_mut().filter(|link| link.dependency == Dependency::Inferred) {
+        link.dependency = if has_anti { Dependency::WriteWrite } else { Dependency::ReadWrite };
+        has_anti = true;
     }
 }

@@ -15,6 +15,9 @@
 //!   transactions;
 //! - read atomic: also, a transaction that saw one element of another one misses none. For a monotonic atomic
 //!   view, only its later reads count;
+//! - cursor stability: read committed, and nobody appends to a list between another's read and append;
+//! - prefix consistency: no cycle in which each rw follows a wr;
+//! - parallel snapshot isolation: no cycle with at most one rw;
 //! - snapshot isolation: no cycle without two adjacent rw (Cerone and Gotsman, 2018);
 //! - serializable: no cycle. *Strong session* levels include the order of each session, and strict
 //!   serializability includes real time.
@@ -48,9 +51,10 @@ const REAL_TIME: u8 = 16;
 /// continues an `RW` edge.
 const THROUGH: u8 = 32;
 /// Kind of edge: between two appends whose order no read shows, if one of the transactions had read the list
-/// without the other's append. Under snapshot isolation their commits conflict, so that transaction comes
-/// first.
+/// without the other's append. If lost updates are forbidden, that transaction comes first.
 const CONFLICT: u8 = 64;
+/// Kind of edge: a copy of an `RW` edge whose reader appended to the same list, after the other transaction.
+const STALE_UPDATE: u8 = 128;
 
 #[derive(Clone, Copy)]
 struct Edge {
@@ -171,6 +175,14 @@ impl<'a> Dependencies<'a> {
                         match makers.get(seen) {
                             Some(next) if *next != own => {
                                 self.edges.push(Edge { from: own, to: *next, kind: RW, key: *key });
+                                if micros.iter().any(|m| matches!(m, Micro::Append(k, _) if k == key)) {
+                                    self.edges.push(Edge {
+                                        from: own,
+                                        to: *next,
+                                        kind: STALE_UPDATE,
+                                        key: *key,
+                                    });
+                                }
                             }
                             None => up_to_date[*key as usize].push(own),
                             _ => {}
