@@ -21,12 +21,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 use synod_launcher::{Process, Signal};
 use synod_protocols::rng::Rng;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Time limit for a node to be ready, and for each step of its repair. After it, the run is inconclusive.
+/// Time limit for a node to be ready, unless a recipe sets another one, and for each step of its replacement.
+/// After it, the run is inconclusive.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit of the command that fills a data directory. After it, the node does not start.
-const INIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time limit of a command that fills or repairs a data directory. After it, the node does not start.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit of one check of readiness. After it, the check is repeated.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit of a request that is not part of the workload.
@@ -101,6 +103,8 @@ pub struct Cluster {
     pub network: Network,
     /// Nodes with damaged files. They may end or hang, so only [`damage::recover`] waits for them.
     pub damage: BTreeMap<usize, Damage>,
+    /// Descriptions of the repairs so far.
+    pub repairs: Vec<String>,
     /// Time at which each node's data directory was ready for its first start.
     initialised_at: Vec<SystemTime>,
     /// The latest incarnation of each node.
@@ -117,6 +121,8 @@ struct Incarnation {
     process: Option<Process>,
     /// `None` unless the run has power losses. Then `process` is `strace`.
     disk: Option<Disk>,
+    /// True from a restart until the node is ready, if the target has a command that repairs it.
+    is_repairable: bool,
 }
 
 impl Cluster {
@@ -153,6 +159,7 @@ impl Cluster {
         Ok(Cluster {
             incarnations: nodes.iter().map(|_| Incarnation::default()).collect(),
             damage: BTreeMap::new(),
+            repairs: Vec::new(),
             initialised_at: vec![SystemTime::UNIX_EPOCH; nodes.len()],
             sandbox: plan.sandbox,
             faults: plan.faults.clone(),
@@ -172,7 +179,9 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             self.reset_data(node).await?;
         }
-        (0..self.nodes.len()).try_for_each(|node| self.start(node))?;
+        for node in 0..self.nodes.len() {
+            self.start_unrepairable(node).await?;
+        }
         self.settle().await
     }
 
@@ -180,20 +189,27 @@ impl Cluster {
     async fn reset_data(&mut self, node: usize) -> Result<(), Problem> {
         self.initialise(node).await?;
         self.initialised_at[node] = SystemTime::now();
+        self.incarnations[node].disk = None;
         self.damage.remove(&node);
         Ok(())
     }
 
     async fn initialise(&self, node: usize) -> Result<(), Problem> {
-        let Node { name, data, .. } = &self.nodes[node];
+        let data = &self.nodes[node].data;
         if data.exists() {
             fs::remove_dir_all(data)?;
         }
         fs::DirBuilder::new().mode(0o700).create(data)?;
         let Some(command) = self.target.init(&self.nodes, node)? else { return Ok(()) };
-        match timeout(INIT_TIMEOUT, self.launch(node, command)?.ended()).await {
+        self.prepare(node, command, "initialised").await
+    }
+
+    /// Runs a command for a stopped node to its end. `done` names its effect in the error.
+    async fn prepare(&self, node: usize, command: Command, done: &str) -> Result<(), Problem> {
+        let name = &self.nodes[node].name;
+        match timeout(PREPARE_TIMEOUT, self.launch(node, command)?.ended()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            _ => Err(Problem::Inconclusive(format!("{name} was not initialised: {}", self.quote_log(node)))),
+            _ => Err(Problem::Inconclusive(format!("{name} was not {done}: {}", self.quote_log(node)))),
         }
     }
 
@@ -204,19 +220,60 @@ impl Cluster {
         command
     }
 
-    /// Starts a node, with the instrumentation that the run's faults need.
+    /// Starts a stopped node, with the instrumentation that the run's faults need.
     ///
     /// # Errors
     /// The binary cannot be started, or the data directory cannot be followed.
-    pub fn start(&mut self, node: usize) -> Result<(), Problem> {
-        self.incarnations[node] = Incarnation::default();
+    pub async fn start(&mut self, node: usize) -> Result<(), Problem> {
+        self.start_unrepairable(node).await?;
+        self.incarnations[node].is_repairable = self.target.repair(&self.nodes, node).is_some();
+        Ok(())
+    }
+
+    /// Starts killed nodes. If no other node runs, the target's command for a cold start comes first.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`], or that command has failed.
+    pub async fn restart(&mut self, nodes: &[usize]) -> Result<(), Problem> {
+        if self.incarnations.iter().all(|incarnation| incarnation.process.is_none())
+            && let Some(command) = self.target.cold_start(&self.nodes)
+        {
+            self.prepare(0, command, "prepared for a cold start").await?;
+        }
+        for node in nodes {
+            self.start(*node).await?;
+        }
+        Ok(())
+    }
+
+    /// Stops a node, runs the target's command that repairs it, and starts it again. Returns false if there
+    /// is no such command.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`], or the command has failed.
+    pub async fn repair(&mut self, node: usize) -> Result<bool, Problem> {
+        let Some(command) = self.target.repair(&self.nodes, node) else { return Ok(false) };
+        self.kill(node);
+        self.prepare(node, command, "repaired").await?;
+        self.start_unrepairable(node).await.map(|()| true)
+    }
+
+    /// Starts a node that must become ready by itself.
+    async fn start_unrepairable(&mut self, node: usize) -> Result<(), Problem> {
+        let mut before = None;
+        if let Some(disk) = std::mem::take(&mut self.incarnations[node]).disk {
+            let scratch = self.target.scratch();
+            let replayed = spawn_blocking(move || disk.restart(&scratch)).await.map_err(io::Error::from)?;
+            before = Some(replayed.map_err(|error| self.untraceable(node, &error))?);
+        }
+
         let data = &self.nodes[node].data;
         let mut command = self.command(node);
         if self.faults.contains(&Fault::Clock) {
             command = Clock::of(data).attach(&command)?;
         }
         if self.faults.iter().any(|fault| fault.is_power_loss()) {
-            let disk = Disk::attach(data, &mut command, self.target.user());
+            let disk = Disk::attach(data, &mut command, self.target.user(), before);
             self.incarnations[node].disk = Some(disk.map_err(|error| self.untraceable(node, &error))?);
         }
         self.incarnations[node].process = Some(self.launch(node, command)?);
@@ -239,7 +296,7 @@ impl Cluster {
     /// Kills a node, and waits for its end. Does nothing if it does not run.
     pub fn kill(&mut self, node: usize) {
         let faked = if self.faults.contains(&Fault::Clock) { self.process_ids(node) } else { Vec::new() };
-        let Incarnation { process, disk } = &mut self.incarnations[node];
+        let Incarnation { process, disk, .. } = &mut self.incarnations[node];
         let Some(mut process) = process.take() else { return };
         // Ignore errors: the process has ended, or `lose_power` reports that it has not.
         let _ = match disk {
@@ -266,7 +323,7 @@ impl Cluster {
 
     /// Returns the processes of a node, without its tracer.
     pub fn process_ids(&self, node: usize) -> Vec<u32> {
-        let Incarnation { process, disk } = &self.incarnations[node];
+        let Incarnation { process, disk, .. } = &self.incarnations[node];
         process.iter().flat_map(Process::tree_ids).skip(usize::from(disk.is_some())).collect()
     }
 
@@ -291,12 +348,9 @@ impl Cluster {
     /// # Errors
     /// The node has written in a way that cannot be followed.
     pub async fn lose_power(&mut self, node: usize, kept_percent: u64, rng: Rng) -> Result<Loss, Problem> {
-        if self.damage.get(&node).is_some_and(|damage| damage.is_abandoned) {
-            return Ok(Loss::Discarded { lost: Vec::new(), has_written: false });
-        }
         let disk = self.incarnations[node].disk.take().expect("a run with power losses traces its nodes");
         let scratch = self.target.scratch();
-        let loss = tokio::task::spawn_blocking(move || disk.lose_power(&scratch, kept_percent, rng)).await;
+        let loss = spawn_blocking(move || disk.lose_power(&scratch, kept_percent, rng)).await;
         loss.map_err(io::Error::from)?.map_err(|error| self.untraceable(node, &error))
     }
 
@@ -317,6 +371,17 @@ impl Cluster {
         damage.band = band;
         let changes = damage.add(fault, data, &files, rng)?;
         Ok(changes.iter().map(|change| format!("{name}/{change}")).collect())
+    }
+
+    /// Returns the nodes that stay out of service, because their damage could not be repaired.
+    pub fn abandoned(&self) -> Vec<usize> {
+        self.damage.iter().filter(|(_, damage)| damage.is_abandoned).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the restarted nodes that are not ready yet, and that [`Cluster::repair`] may help.
+    pub fn repairable(&self) -> Vec<usize> {
+        let intact = (0..self.nodes.len()).filter(|node| !self.damage.contains_key(node));
+        intact.filter(|node| self.incarnations[*node].is_repairable).collect()
     }
 
     /// Returns the names of nodes, in order and separated by spaces.
@@ -353,34 +418,44 @@ impl Cluster {
     /// # Errors
     /// Another node has ended, or this one is not ready in time.
     pub async fn ready_or_ended(&mut self, node: usize) -> Result<Option<ExitStatus>, Problem> {
-        match self.readiness(node, SETTLE_TIMEOUT).await? {
+        let limit = self.ready_timeout();
+        match self.readiness(node, limit).await? {
             Readiness::Ready => Ok(None),
             Readiness::Ended(status) => Ok(Some(status)),
             Readiness::Late => {
                 let name = &self.nodes[node].name;
                 let last = self.quote_log(node);
-                Err(Problem::Inconclusive(format!("{name} was not ready within {SETTLE_TIMEOUT:?}: {last}")))
+                let advice = self.target.advice_if_late();
+                Err(Problem::Inconclusive(format!("{name} was not ready within {limit:?}: {last}{advice}")))
             }
         }
     }
 
-    /// Waits until a node is ready or has ended, for up to `limit`.
+    /// Returns the time that a node may need to become ready.
+    pub fn ready_timeout(&self) -> Duration {
+        self.target.ready_timeout().unwrap_or(SETTLE_TIMEOUT)
+    }
+
+    /// Waits until a node is ready or has ended, for up to `limit`. It is asked at least once.
     ///
     /// # Errors
     /// Another node has ended, although it is intact.
     pub async fn readiness(&mut self, node: usize, limit: Duration) -> Result<Readiness, Problem> {
         let begun = Instant::now();
-        while begun.elapsed() < limit {
+        loop {
             let is_ready = timeout(READY_TIMEOUT, self.target.is_ready(&self.nodes, node)).await == Ok(true);
             let mut watched = self.intact().into_iter().chain([node]);
             match watched.find_map(|any| Some((any, self.reap(any)?))) {
                 Some((ended, status)) if ended == node => return Ok(Readiness::Ended(status)),
                 Some((ended, status)) => return Err(self.crashed(ended, status)),
-                None if is_ready => return Ok(Readiness::Ready),
+                None if is_ready => {
+                    self.incarnations[node].is_repairable = false;
+                    return Ok(Readiness::Ready);
+                }
+                None if begun.elapsed() >= limit => return Ok(Readiness::Late),
                 None => tokio::time::sleep(backoff(begun.elapsed())).await,
             }
         }
-        Ok(Readiness::Late)
     }
 
     /// Returns the violation of a node that has ended by itself.
@@ -397,7 +472,7 @@ impl Cluster {
         self.kill(node);
         let copy = self.nodes[node].data.with_extension("copy");
         copy_all(&self.nodes[node].data, &copy)?;
-        self.start(node)?;
+        self.start_unrepairable(node).await?;
         self.settle().await?;
         Ok(copy)
     }
@@ -415,6 +490,7 @@ impl Cluster {
         // The node accepts writes, which the copy lacks.
         tokio::time::sleep(Duration::from_millis(500)).await;
         self.kill(node);
+        self.incarnations[node].disk = None;
         fs::remove_dir_all(&self.nodes[node].data)?;
         Ok(fs::rename(copy, &self.nodes[node].data)?)
     }
@@ -439,14 +515,18 @@ impl Cluster {
         eventually(STOP_TIMEOUT, have_ended).await;
     }
 
+    /// Returns the nodes that must neither end nor fail to become ready.
     fn intact(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|node| !self.damage.contains_key(node)).collect()
+        let is_excused =
+            |node: &usize| self.damage.contains_key(node) || self.incarnations[*node].is_repairable;
+        (0..self.nodes.len()).filter(|node| !is_excused(node)).collect()
     }
 
     /// Returns the exit status of a node that has ended, and forgets its process id.
     fn reap(&mut self, node: usize) -> Option<ExitStatus> {
         let status = self.incarnations[node].process.as_mut()?.try_wait_group().ok()??;
         self.incarnations[node].process = None;
+        self.incarnations[node].disk.iter_mut().for_each(Disk::on_exit);
         Some(status)
     }
 

@@ -1,25 +1,27 @@
 //! Flipped bits and truncated files, and the recovery of the nodes that have them.
 //!
 //! A damaged node may *refuse* to serve: it may end, at its start or later, or never become ready. Only wrong
-//! answers count against it, and harm to the other nodes. So that the run can go on, a node that refuses is
-//! replaced if the target knows how. Otherwise it gets its intact files back, but only those that it has not
-//! changed since, because it must not forget what it has promised in the meantime. If that does not help, it
-//! is abandoned.
+//! answers count against it, and harm to the other nodes. That excuse ends when the damage is no longer in
+//! its files.
+//!
+//! So that the run can go on, a node that refuses is replaced or repaired if the target knows how. Otherwise
+//! it gets its intact files back, but only those that it has not changed since, because it must not forget
+//! what it has promised in the meantime. If that does not help, it is abandoned.
 
-use super::cluster::{Cluster, Problem, Readiness, SETTLE_TIMEOUT};
+use super::cluster::{Cluster, Problem, Readiness};
 use super::load::{Effect, Load};
 use super::targets::Fault;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use synod_protocols::rng::Rng;
 use tempfile::{NamedTempFile, TempPath};
 
-/// Time after which a damaged node that is not ready counts as refusing.
+/// Time after which a damaged node that is not ready counts as refusing, unless a recipe sets it.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Unit in which the end of a file is searched for data.
 const CHUNK_BYTES: usize = 4096;
@@ -32,6 +34,28 @@ pub struct Damage {
     /// True if the test no longer waits for the node.
     pub is_abandoned: bool,
     originals: BTreeMap<PathBuf, Original>,
+    spots: Vec<Spot>,
+}
+
+/// A flipped byte, or the first byte that a truncation has removed.
+struct Spot {
+    path: PathBuf,
+    /// The damaged file, which the node may rename.
+    file: File,
+    offset: u64,
+    /// The damaged value. Bytes beyond the end of a file count as 0.
+    byte: u8,
+}
+
+impl Spot {
+    fn is_present(&self) -> bool {
+        let has_byte = |file: &File| {
+            let mut byte = [0];
+            let is_linked = file.metadata().is_ok_and(|metadata| metadata.nlink() > 0);
+            is_linked && file.read_at(&mut byte, self.offset).is_ok() && byte == [self.byte]
+        };
+        has_byte(&self.file) || File::open(&self.path).is_ok_and(|file| has_byte(&file))
+    }
 }
 
 /// A file as it was before its damage.
@@ -80,16 +104,18 @@ impl Damage {
                 None => copy_beside(data, &path)?,
             };
             let offset = rng.below(used);
+            let mut byte = [0];
             if fault == Fault::Truncate {
                 file.set_len(offset)?;
                 changes.push(format!("{} was cut from {used} to {offset} bytes", name.display()));
             } else {
-                let mut byte = [0];
                 file.read_exact_at(&mut byte, offset)?;
-                file.write_all_at(&[byte[0] ^ 1 << rng.below(8)], offset)?;
+                byte[0] ^= 1 << rng.below(8);
+                file.write_all_at(&byte, offset)?;
                 changes.push(format!("{} has a flipped bit in byte {offset}", name.display()));
             }
-            self.originals.insert(path, Original { copy, damaged_at: file.metadata()?.modified()? });
+            self.originals.insert(path.clone(), Original { copy, damaged_at: file.metadata()?.modified()? });
+            self.spots.push(Spot { path, file, offset, byte: byte[0] });
         }
         Ok(changes)
     }
@@ -98,9 +124,15 @@ impl Damage {
     fn undo(&mut self) -> io::Result<()> {
         self.forget_changed();
         for (path, original) in std::mem::take(&mut self.originals) {
-            fs::copy(original.copy, path)?;
+            fs::copy(original.copy, &path)?;
+            self.spots.retain(|spot| spot.path != path);
         }
         Ok(())
+    }
+
+    /// False if all damage was undone, or if the node has overwritten or deleted it.
+    fn is_present(&self) -> bool {
+        self.spots.iter().any(Spot::is_present)
     }
 
     fn forget_changed(&mut self) {
@@ -115,9 +147,10 @@ impl Damage {
 /// # Errors
 /// An intact node has ended, or a repair has failed.
 pub async fn recover(load: &Load<'_>, cluster: &mut Cluster) -> Result<(), Problem> {
+    let limit = cluster.target.ready_timeout().unwrap_or(REFUSAL_TIMEOUT);
     for node in 0..cluster.nodes.len() {
         let Some(&Damage { band, is_abandoned: false, .. }) = cluster.damage.get(&node) else { continue };
-        let status = match cluster.readiness(node, REFUSAL_TIMEOUT).await? {
+        let status = match cluster.readiness(node, limit).await? {
             Readiness::Ready => continue,
             Readiness::Ended(status) => Some(status),
             Readiness::Late => None,
@@ -125,28 +158,56 @@ pub async fn recover(load: &Load<'_>, cluster: &mut Cluster) -> Result<(), Probl
 
         let refusal = if status.is_some() { "ended" } else { "was not ready" };
         load.band(band).effect = Effect::Refused;
-        let repair = if load.plan.target.replace_damaged(cluster, node, status).await? {
+        let remedy = if load.plan.target.replace_damaged(cluster, node, status).await? {
             "was replaced"
+        } else if repair(cluster, node).await? {
+            "was repaired"
         } else if restart_intact(cluster, node).await? {
             "got its intact files back"
         } else {
             "stays out of service"
         };
-        let outcome = format!("{} {refusal}, and {repair}", cluster.nodes[node].name);
+        let outcome = format!("{} {refusal}, and {remedy}", cluster.nodes[node].name);
         load.note(&outcome);
         load.band(band).detail += &format!("; {outcome}");
+        cluster.repairs.push(outcome);
     }
     Ok(())
+}
+
+/// Ends the excuse of the running nodes whose damage is gone, so that their crashes count again.
+pub fn forget_healed(cluster: &mut Cluster) {
+    if !cluster.target.announces_refusal() {
+        cluster.damage.retain(|_, damage| damage.is_abandoned || damage.is_present());
+    }
+}
+
+/// Runs the target's command for repairs. Returns true if the node serves afterwards, and then trusts it.
+async fn repair(cluster: &mut Cluster, node: usize) -> Result<bool, Problem> {
+    let is_repaired = cluster.repair(node).await? && becomes_ready(cluster, node).await?;
+    if is_repaired {
+        cluster.damage.remove(&node);
+    }
+    Ok(is_repaired)
 }
 
 /// Restarts a node without its damage. Abandons it, and returns false, if it still does not serve.
 async fn restart_intact(cluster: &mut Cluster, node: usize) -> Result<bool, Problem> {
     cluster.kill(node);
     cluster.damage.entry(node).or_default().undo()?;
-    cluster.start(node)?;
-    let is_ready = matches!(cluster.readiness(node, SETTLE_TIMEOUT).await?, Readiness::Ready);
-    cluster.damage.entry(node).or_default().is_abandoned = !is_ready;
+    cluster.start(node).await?;
+    let is_ready = becomes_ready(cluster, node).await?;
+    if !is_ready {
+        cluster.kill(node);
+        cluster.damage.entry(node).or_default().is_abandoned = true;
+    } else if !cluster.damage[&node].is_present() {
+        cluster.damage.remove(&node);
+    }
     Ok(is_ready)
+}
+
+async fn becomes_ready(cluster: &mut Cluster, node: usize) -> Result<bool, Problem> {
+    Ok(matches!(cluster.readiness(node, cluster.ready_timeout()).await?, Readiness::Ready))
 }
 
 /// Returns the files in a data directory that have changed after a time, relative to it and in order. The
@@ -232,7 +293,9 @@ mod tests {
             assert_eq!(flipped.sum::<u32>(), 1);
             add(Fault::Truncate);
             assert!(read().len() < b"records".len());
+            assert!(damage.is_present());
             damage.undo().expect("restored");
+            assert!(!damage.is_present());
             assert_eq!(read(), log);
         }
     }
@@ -247,6 +310,24 @@ mod tests {
         File::open(data.join("vote")).and_then(|file| file.set_modified(later)).expect("set");
         damage.undo().expect("done");
         assert_eq!(fs::read(data.join("vote")).expect("read"), b"term 2");
+    }
+
+    #[test]
+    fn damage_is_present_until_it_is_overwritten_or_deleted() {
+        for fault in [Fault::BitFlip, Fault::Truncate] {
+            let (_parent, data) = directory(&[("log", b"records")]);
+            let mut damage = Damage::default();
+            damage.add(fault, &data, &["log".into()], &mut Rng::new(1)).expect("done");
+            fs::rename(data.join("log"), data.join("old")).expect("renamed");
+            assert!(damage.is_present());
+            let damaged = fs::read(data.join("old")).expect("read");
+            fs::write(data.join("old"), "records").expect("written");
+            assert!(!damage.is_present());
+            fs::write(data.join("old"), damaged)
+                .and_then(|()| fs::remove_file(data.join("old")))
+                .expect("done");
+            assert!(!damage.is_present());
+        }
     }
 
     #[test]

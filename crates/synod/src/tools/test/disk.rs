@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use synod_launcher::{Process, Signal, send_signal};
-use synod_power_loss::{Error, Files, LossKind, Lost, STRACE_OPTIONS, parse};
+use synod_power_loss::{Error, Event, Files, LossKind, Lost, STRACE_OPTIONS, parse};
 use synod_protocols::rng::Rng;
 
 /// Maximum size of the trace of one incarnation of a node. Beyond it, the run is inconclusive.
@@ -29,13 +29,14 @@ pub fn probe() -> io::Result<()> {
         .map_err(|error| io::Error::other(format!("{error}. Install strace 5.15 or later, and allow ptrace")))
 }
 
-/// The writes of one incarnation of a node. Those of earlier ones count as durable.
+/// The writes of one incarnation of a node, and the unsynced ones of its predecessors.
 pub struct Disk {
     data: PathBuf,
     trace: PathBuf,
-    files: Files,
+    /// The directory at the start of the incarnation.
+    before: Replayed,
     /// Length of the trace up to which all writes count as durable.
-    written_back: u64,
+    written_back: Option<u64>,
     /// Length of the trace when the node was ready. Earlier writes, such as a PID file, are no evidence that
     /// the clients' data is in the directory.
     ready_at: Option<u64>,
@@ -43,11 +44,19 @@ pub struct Disk {
     killed_at: Option<u64>,
 }
 
+/// The model of a data directory after a trace.
+#[derive(Clone)]
+pub struct Replayed {
+    files: Files,
+    /// True if a node that was ready has written to the directory.
+    has_written: bool,
+}
+
 /// Result of a power loss.
 pub enum Loss {
     Discarded {
         lost: Vec<Lost>,
-        /// True if the node has written to its data directory since its startup.
+        /// True if the node has written to its data directory while it was ready.
         has_written: bool,
     },
     /// Nothing was discarded because of this error, but another attempt may succeed.
@@ -55,13 +64,22 @@ pub enum Loss {
 }
 
 impl Disk {
-    /// Reads a data directory, and makes the node's command record its writes.
+    /// Makes a node's command record its writes. Without the result of [`Disk::restart`], the present files
+    /// count as durable.
     ///
     /// # Errors
     /// As [`Files::load`].
-    pub fn attach(data: &Path, command: &mut Command, user: Option<u32>) -> Result<Disk, Error> {
+    pub fn attach(
+        data: &Path,
+        command: &mut Command,
+        user: Option<u32>,
+        before: Option<Replayed>,
+    ) -> Result<Disk, Error> {
         let working_directory = command.get_current_dir().unwrap_or(Path::new(".")).canonicalize()?;
-        let files = Files::load(data, &working_directory)?;
+        let before = match before {
+            Some(before) => before,
+            None => Replayed { files: Files::load(data, &working_directory)?, has_written: false },
+        };
 
         let trace = data.with_extension("trace");
         // The trace has everything that the node writes, so it is as private as the data.
@@ -71,7 +89,7 @@ impl Disk {
         let mut strace = STRACE.command(&STRACE_OPTIONS)?;
         strace.arg("--output").arg(&trace).arg("--");
         *command = wrap(strace, command);
-        Ok(Disk { data: data.to_owned(), trace, files, written_back: 0, ready_at: None, killed_at: None })
+        Ok(Disk { data: data.to_owned(), trace, before, written_back: None, ready_at: None, killed_at: None })
     }
 
     /// Treats all writes so far as durable.
@@ -79,7 +97,7 @@ impl Disk {
     /// # Errors
     /// As [`Disk::trace_len`].
     pub fn write_back(&mut self) -> io::Result<()> {
-        self.written_back = self.trace_len()?;
+        self.written_back = Some(self.trace_len()?);
         self.on_ready()
     }
 
@@ -129,29 +147,51 @@ impl Disk {
         Ok(())
     }
 
+    /// Records that all processes of the node have ended by themselves.
+    pub fn on_exit(&mut self) {
+        self.killed_at = self.trace_len().ok();
+    }
+
+    /// Returns the directory of an ended node, for its next incarnation. Blocks while it reads the trace.
+    ///
+    /// # Errors
+    /// The trace or the directory cannot be read.
+    pub fn restart(self, scratch: &[PathBuf]) -> Result<Replayed, Error> {
+        let mut replayed = self.replay()?;
+        replayed.files.restart(scratch)?;
+        Ok(replayed)
+    }
+
     /// Discards the unsynced changes of a killed node, but keeps each with a chance of `kept_percent`. Blocks
     /// while it reads the trace.
     ///
     /// # Errors
     /// As [`Files::lose_power_on_disk`].
     pub fn lose_power(self, scratch: &[PathBuf], kept_percent: u64, mut rng: Rng) -> Result<Loss, Error> {
-        self.trace_len()?;
-        let len = self.killed_at.ok_or_else(|| io::Error::other("its processes have not ended"))?;
-        let events = parse(BufReader::new(File::open(&self.trace)?.take(len)), &self.data)?;
-        let (early, late) = events.split_at(events.partition_point(|it| it.position <= self.written_back));
-        let (startup, late) = late.split_at(late.partition_point(|it| Some(it.position) <= self.ready_at));
-
-        let mut files = self.files.clone();
-        early.iter().for_each(|event| files.apply(event));
-        files.sync_all();
-        startup.iter().for_each(|event| files.apply(event));
-        let writes = files.writes();
-        late.iter().for_each(|event| files.apply(event));
-        let has_written = files.writes() > writes;
+        let Replayed { files, has_written } = self.replay()?;
         match files.lose_power_on_disk(scratch, &mut || rng.chance(kept_percent, 100)) {
             Err(error @ Error::ContentMismatch(_)) => Ok(Loss::Skipped(error)),
             lost => Ok(Loss::Discarded { lost: lost?, has_written }),
         }
+    }
+
+    fn replay(&self) -> Result<Replayed, Error> {
+        self.trace_len()?;
+        let len = self.killed_at.ok_or_else(|| io::Error::other("its processes have not ended"))?;
+        let events = parse(BufReader::new(File::open(&self.trace)?.take(len)), &self.data)?;
+        let until = |end: Option<u64>| move |event: &Event| Some(event.position) <= end;
+        let (early, late) = events.split_at(events.partition_point(until(self.written_back)));
+        let (startup, late) = late.split_at(late.partition_point(until(self.ready_at)));
+
+        let Replayed { mut files, has_written } = self.before.clone();
+        early.iter().for_each(|event| files.apply(event));
+        if self.written_back.is_some() {
+            files.sync_all();
+        }
+        startup.iter().for_each(|event| files.apply(event));
+        let writes = files.writes();
+        late.iter().for_each(|event| files.apply(event));
+        Ok(Replayed { has_written: has_written || files.writes() > writes, files })
     }
 }
 

@@ -4,13 +4,13 @@
 //! order. The nodes must be ready between two such steps. Only compactions run beside the other faults.
 
 use super::cluster::{Cluster, Problem, SETTLE_TIMEOUT};
-use super::damage;
 use super::injection::{DURATION_MS, FAILOVER_TIMEOUT, Second, Step, inject};
 use super::load::{Band, Effect, Load};
 use super::plan::{Aim, Plan};
 use super::targets::Fault;
 use super::wait::{eventually, retry_for};
 use super::workload::Endpoint;
+use super::{damage, repair};
 use std::time::Duration;
 use synod_protocols::rng::Rng;
 
@@ -52,9 +52,16 @@ pub async fn run(load: &Load<'_>, cluster: &mut Cluster, rng: Rng) -> Result<(),
             aims_at_leader = plan.aim == Aim::Leader || plan.aim == Aim::Both && !aims_at_leader;
             steps = schedule.round();
         }
-        let Some(mut step) = steps.pop().filter(|_| !load.is_over()) else { continue };
+        let Some(planned) = steps.pop().filter(|_| !load.is_over()) else { continue };
+        let abandoned = cluster.abandoned();
+        let Some(mut step) = planned.without(&abandoned, plan.target.tolerates()) else {
+            let band = load.begin_fault(&planned.fault.to_string(), "");
+            load.band(band).detail = format!("{} is out of service", cluster.names(&abandoned));
+            load.end_fault(band, Effect::Withheld);
+            continue;
+        };
         // Without an abandoned node, the others may be too few to elect a successor.
-        let aims = aims_at_leader && !cluster.damage.values().any(|damage| damage.is_abandoned);
+        let aims = aims_at_leader && abandoned.is_empty();
         let Some(prepared) = load.stop.unless(prepare(load, &mut step, aims)).await else { break };
         prepared?;
 
@@ -100,6 +107,12 @@ pub fn untested(plan: &Plan, bands: &[Band]) -> Option<String> {
         };
         if own.is_empty() {
             missing.push(name);
+        } else if own.iter().all(|band| band.effect == Effect::Withheld) {
+            return Some(format!(
+                "the fault {fault} was not injected, because {} and no further node may fail. Add `repair` \
+                 to the recipe, or test this fault in a separate run",
+                own[0].detail
+            ));
         } else if let Some(Band { nodes, detail, .. }) = untraceable(&own) {
             return Some(format!("the fault {fault} had no effect on {nodes}, because {detail}"));
         } else if own.iter().all(|band| band.effect.is_void()) {
@@ -240,13 +253,14 @@ fn shuffled(count: usize, rng: &mut Rng) -> Vec<usize> {
 
 /// Waits until a step can show something, and chooses its victims.
 async fn prepare(load: &Load<'_>, step: &mut Step, aims_at_leader: bool) -> Result<(), Problem> {
-    // A restart makes earlier writes durable, so a power loss needs a new one that it could lose.
+    // A power loss needs a recent write that it could lose.
     let first = load.shared.operations();
     let has_change = async || load.has_change(first, Duration::ZERO);
     let has_power_loss = step.second.as_ref().map_or(step.fault, |second| second.step.fault).is_power_loss();
-    if has_power_loss && !eventually(SETTLE_TIMEOUT, has_change).await {
+    let limit = settle_timeout(load.plan);
+    if has_power_loss && !eventually(limit, has_change).await {
         return Err(Problem::Inconclusive(format!(
-            "no write succeeded for {SETTLE_TIMEOUT:?} before a power loss. Read the errors in the report"
+            "no write succeeded for {limit:?} before a power loss. Read the errors in the report"
         )));
     }
     if let Some(second) = &mut step.second {
@@ -260,18 +274,23 @@ async fn prepare(load: &Load<'_>, step: &mut Step, aims_at_leader: bool) -> Resu
 
 /// Makes the leader the first victim of a step.
 async fn aim(load: &Load<'_>, step: &mut Step) -> Result<(), Problem> {
-    let leader =
-        retry_for(SETTLE_TIMEOUT, async || load.claims().undisputed().ok_or(())).await.map_err(|()| {
-            Problem::Inconclusive(format!(
-                "there was no single leader for {SETTLE_TIMEOUT:?}. Read the logs in the report, and check a \
+    let limit = settle_timeout(load.plan);
+    let leader = retry_for(limit, async || load.claims().undisputed().ok_or(())).await.map_err(|()| {
+        Problem::Inconclusive(format!(
+            "there was no single leader for {limit:?}. Read the logs in the report, and check a \
              recipe's command `leader`"
-            ))
-        })?;
+        ))
+    })?;
     step.order.sort_by_key(|node| *node != leader);
     // The other nodes must be able to elect a successor.
     step.victim_count = step.victim_count.min(minority(step.order.len()));
     step.is_aimed = true;
     Ok(())
+}
+
+/// Returns the time that a system may need to work again after its nodes are ready.
+fn settle_timeout(plan: &Plan) -> Duration {
+    SETTLE_TIMEOUT.max(plan.target.ready_timeout().unwrap_or_default())
 }
 
 /// Returns the size of the largest minority, but at least 1.
@@ -282,15 +301,21 @@ fn minority(count: usize) -> usize {
 async fn inject_and_settle(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
     let effect = inject(load, cluster, step).await?;
     settle(load, cluster).await?;
+    load.mark_recovered();
     Ok(effect)
 }
 
 /// Repairs the damaged nodes that have noticed their damage only after their start.
 async fn recover_between_faults(load: &Load<'_>, cluster: &mut Cluster) -> Result<(), Problem> {
-    if cluster.damage.is_empty() { Ok(()) } else { settle(load, cluster).await }
+    if !cluster.damage.is_empty() {
+        settle(load, cluster).await?;
+        damage::forget_healed(cluster);
+    }
+    Ok(())
 }
 
 async fn settle(load: &Load<'_>, cluster: &mut Cluster) -> Result<(), Problem> {
+    repair::recover(load, cluster).await?;
     damage::recover(load, cluster).await?;
     cluster.settle().await?;
     Ok(cluster.on_ready()?)

@@ -62,6 +62,28 @@ impl Step {
         &self.order[..self.victim_count]
     }
 
+    /// Returns this step for a cluster whose `abandoned` nodes stay out of service. They cannot be hit, and
+    /// they count as victims of every fault. `None` if no other node may be hit.
+    pub fn without(&self, abandoned: &[usize], tolerated: usize) -> Option<Step> {
+        if abandoned.is_empty() {
+            return Some(self.clone());
+        }
+        // Damage must stay within the nodes that were chosen for it.
+        if self.fault.is_damage() && abandoned.contains(&self.order[0]) {
+            return None;
+        }
+
+        let mut step = self.clone();
+        step.order.retain(|node| !abandoned.contains(node));
+        let allowed =
+            if self.fault.hits_all() { usize::MAX } else { tolerated.saturating_sub(abandoned.len()) };
+        step.victim_count = self.victim_count.min(allowed).min(step.order.len());
+        step.second = self.second.as_ref().and_then(|second| {
+            Some(Box::new(Second { step: second.step.without(abandoned, tolerated)?, ..**second }))
+        });
+        (step.victim_count > 0).then_some(step)
+    }
+
     /// Returns the second fault, with victims that keep the number of faulty nodes within `tolerated`.
     fn resolve_second(&self, leader: Option<usize>, tolerated: usize) -> Option<Second> {
         let mut second = *self.second.clone()?;
@@ -150,7 +172,8 @@ impl<'a> Injection<'a> {
 
     /// Returns the step's second fault, unless it was injected already.
     fn second(&self) -> Option<Second> {
-        let second = self.step.resolve_second(self.load.claims().newest(), self.load.plan.target.tolerates());
+        let tolerated = self.load.plan.target.tolerates().saturating_sub(self.cluster.abandoned().len());
+        let second = self.step.resolve_second(self.load.claims().newest(), tolerated);
         second.filter(|_| self.second_effect.is_none())
     }
 
@@ -178,10 +201,6 @@ impl<'a> Injection<'a> {
 
     async fn damage(&mut self) -> Result<Effect, Problem> {
         let node = self.step.order[0];
-        if self.cluster.damage.get(&node).is_some_and(|damage| damage.is_abandoned) {
-            return Ok(self.load.end_fault(self.begin("it is out of service already"), Effect::Refused));
-        }
-
         let band = self.begin("");
         self.cluster.kill(node);
         // The files must not change any more.
@@ -214,7 +233,7 @@ impl<'a> Injection<'a> {
                 )));
             }
         }
-        victims.iter().try_for_each(|node| self.cluster.start(*node))
+        self.cluster.restart(victims).await
     }
 
     async fn discard_unsynced(&mut self, band: usize) -> Result<Effect, Problem> {
@@ -387,6 +406,15 @@ mod tests {
             pair(Fault::Partition).resolve_second(Some(1), tolerated).expect("a pair").step.order[0]
         };
         assert_eq!([1, 2].map(victim), [2, 1]);
+    }
+
+    #[test]
+    fn an_abandoned_node_is_never_hit_and_counts_as_a_victim() {
+        let victims = |step: Step, tolerated| Some(step.without(&[2], tolerated)?.victims().to_vec());
+        assert_eq!(victims(step(Fault::Kill, [2, 0, 1]), 2), Some(vec![0]));
+        assert_eq!(victims(step(Fault::Kill, [0, 1, 2]), 1), None);
+        assert_eq!(victims(step(Fault::BitFlip, [2, 0, 1]), 3), None);
+        assert_eq!(victims(Step { victim_count: 3, ..step(Fault::KillAll, [2, 0, 1]) }, 1), Some(vec![0, 1]));
     }
 
     #[test]

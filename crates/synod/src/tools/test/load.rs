@@ -50,12 +50,14 @@ pub enum Effect {
     Missed,
     /// A power loss has discarded nothing, because the node's writes could not be followed.
     Skipped,
+    /// The fault was left out, because of a node that stays out of service.
+    Withheld,
 }
 
 impl Effect {
     /// True if the injection has tested nothing.
     pub fn is_void(self) -> bool {
-        matches!(self, Effect::Missed | Effect::Skipped)
+        matches!(self, Effect::Missed | Effect::Skipped | Effect::Withheld)
     }
 }
 
@@ -67,6 +69,8 @@ pub struct Load<'a> {
     bands: RefCell<Vec<Band>>,
     rounds_begun: Cell<u64>,
     healed_at: Cell<Duration>,
+    /// Number of times that all nodes were ready again after a fault.
+    recoveries: Cell<u64>,
     claims: RefCell<Claims>,
     leaders: RefCell<Vec<LeaderChange>>,
 }
@@ -80,14 +84,24 @@ impl<'a> Load<'a> {
             bands: RefCell::default(),
             rounds_begun: Cell::new(0),
             healed_at: Cell::default(),
+            recoveries: Cell::new(0),
             claims: RefCell::default(),
             leaders: RefCell::default(),
         }
     }
 
-    /// Runs a client until the end.
+    /// Runs a client until the end. After each fault it returns to its first node, because otherwise nobody
+    /// might ask that node again.
     pub async fn drive(&self, client: &mut dyn Client, rate: u32) {
-        self.repeat(&self.stop, rate, async || client.step().await).await;
+        let home = client.route().at();
+        let mut recoveries = 0;
+        let step = async || {
+            if std::mem::replace(&mut recoveries, self.recoveries.get()) < recoveries {
+                client.move_to(home);
+            }
+            client.step().await
+        };
+        self.repeat(&self.stop, rate, step).await;
     }
 
     /// Runs the clients until a change has succeeded that began after `since`, and after the last fault was
@@ -189,6 +203,11 @@ impl<'a> Load<'a> {
     /// Notes that a fault was healed only now, after the end of its band.
     pub fn mark_healed(&self) {
         self.healed_at.set(self.now());
+    }
+
+    /// Notes that all nodes are ready again after a fault.
+    pub fn mark_recovered(&self) {
+        self.recoveries.set(self.recoveries.get() + 1);
     }
 
     pub fn band(&self, band: usize) -> RefMut<'_, Band> {

@@ -2,9 +2,9 @@
 //!
 //! A `target` says how a system starts, and which faults and workloads it has. Everything else is the same
 //! for all systems: `sandbox` isolates the run, `cluster` has the processes, `network`, `disk`, `damage`
-//! and `clock` what can fail around them, `faults` the schedule, and `run` the phases. A run without final
-//! reads, enough successes, its faults or a write after them is *inconclusive*: it can show a violation, but
-//! not that a model holds. `durability` finds lost writes under every model.
+//! and `clock` what can fail around them, `faults` the schedule, and `run` the phases. A run without
+//! `final_reads` at every node, enough successes, its faults or a write after them is *inconclusive*: it can
+//! show a violation, but not that a model holds. `durability` finds lost writes under every model.
 
 mod chart;
 mod clock;
@@ -13,6 +13,7 @@ mod damage;
 mod disk;
 mod durability;
 mod faults;
+mod final_reads;
 mod injection;
 mod leader;
 mod load;
@@ -20,6 +21,7 @@ mod nemesis;
 mod network;
 mod plan;
 mod programs;
+mod repair;
 mod report;
 mod run;
 mod sandbox;
@@ -91,8 +93,8 @@ Exit codes:
      that the target promises
   1  violation: it does not hold, or a node has crashed or lost a write
   2  inconclusive: too few operations succeeded, a fault was missing or had no
-     effect, no write succeeded after the last fault, the final reads failed,
-     the test was interrupted, or the check reached a limit
+     effect, no write succeeded after the last fault, the final reads failed
+     at a node, the test was interrupted, or the check reached a limit
   3  the options are invalid, or the system did not start or respond";
 
 /// Options of `synod test`.

@@ -1,6 +1,7 @@
 //! The result of a run as text, as JSON, and as one HTML file.
 
 use super::cluster::{Node, Problem, tail};
+use super::final_reads::Reading;
 use super::leader::LeaderChange;
 use super::load::{Band, Effect};
 use super::plan::Plan;
@@ -99,6 +100,13 @@ impl Report<'_> {
         json["leaders"] = self.recording.leaders.iter().map(leader).collect();
         json["failover-ms"] = json!(timeline::failover_pauses_ms(self.recording, &self.plan.workload));
         json["durability"] = self.recording.audit.clone().into();
+        json["final-reads"] = self
+            .recording
+            .readings
+            .iter()
+            .map(|(node, reading)| (node.clone(), *reading == Reading::Done))
+            .collect();
+        json["repairs"] = self.recording.repairs.clone().into();
         json["history"] = self.files.history.display().to_string().into();
         json["report"] = self.files.report.display().to_string().into();
         json
@@ -156,7 +164,13 @@ impl Report<'_> {
             (Some(Problem::Inconclusive(message)), _) | (_, Some(Answer::Unknown(message))) => {
                 message.clone()
             }
-            (None, Some(Answer::Yes(_))) => format!("the required model, {model}, holds"),
+            (None, Some(Answer::Yes(_))) => {
+                let unread = self.recording.readings.iter().filter_map(|(node, reading)| match reading {
+                    Reading::Excused(why) => Some(format!("; {node} was not read, because {why}")),
+                    Reading::Done | Reading::Failed => None,
+                });
+                format!("the required model, {model}, holds{}", unread.collect::<String>())
+            }
             (None, None) => format!("{model} was not decided"),
         }
     }
@@ -171,6 +185,8 @@ impl Report<'_> {
             ("operations", format!("{succeeded} succeeded, {failed} failed, {unknown} of unknown outcome")),
             ("faults", self.faults()),
         ];
+        rows.extend(self.recording.repairs.iter().map(|repair| ("repair", repair.clone())));
+        rows.push(("read", self.nodes_read()));
         rows.extend(self.plan.left_out.clone().map(|left_out| ("left out", left_out)));
         if self.plan.nodes > 1 && !self.plan.faults.is_empty() && self.recording.leaders.is_empty() {
             rows.push(("leader", "unknown, so the faults may have ended before any failover".into()));
@@ -205,20 +221,38 @@ impl Report<'_> {
         self.plan.running.is_empty().then(|| with_seed(words, self.plan.seed))
     }
 
-    /// Returns the number of injections of each fault, including those that the run did not reach.
+    fn nodes_read(&self) -> String {
+        let done = self.recording.readings.iter().filter(|(_, reading)| *reading == Reading::Done);
+        match done.map(|(node, _)| &**node).collect::<Vec<_>>().join(" ") {
+            names if names.is_empty() => "no node has served all final reads".to_owned(),
+            names => format!("{names} served the final reads"),
+        }
+    }
+
+    /// Returns the number of injections of each fault that had an effect, even if it is 0.
     fn faults(&self) -> String {
         let nemesis = self.options.nemesis.iter().map(|_| super::nemesis::NAME.to_owned());
         let counts = self.plan.faults.iter().map(ToString::to_string).chain(nemesis).map(|fault| {
             let bands = self.recording.bands.iter().filter(|band| band.fault == fault);
-            let count = |effect| bands.clone().filter(|band| band.effect == effect).count();
-            match (count(Effect::Refused), count(Effect::Missed) + count(Effect::Skipped)) {
-                (0, 0) => format!("{} {fault}", bands.count()),
-                (0, missed) => format!("{} {fault} ({missed} without effect)", bands.count()),
-                (refused, _) => format!("{} {fault} ({refused} refused)", bands.count()),
+            let void = bands.clone().filter(|band| band.effect.is_void()).count();
+            let refused = bands.clone().filter(|band| band.effect == Effect::Refused).count();
+            let mut text = format!("{} {fault}", bands.count() - void);
+            if refused > 0 {
+                text += &format!(" ({refused} refused)");
             }
+            if void > 0 {
+                text += &format!(" ({void} more without effect)");
+            }
+            text
         });
         let counts = counts.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "none".into());
-        match self.recording.bands.iter().filter(|band| band.overlap.is_some()).count() {
+        match self
+            .recording
+            .bands
+            .iter()
+            .filter(|band| band.overlap.is_some() && !band.effect.is_void())
+            .count()
+        {
             0 => counts,
             pairs => format!("{counts}; among them {}", counted(pairs as u64, "overlapping pair")),
         }

@@ -1,24 +1,22 @@
 //! The phases of a run: start, preparation, load, recovery, final reads, and cleanup.
 
 use super::cluster::{CALL_TIMEOUT, Cluster, Node, Problem};
+use super::final_reads::{self, FinalReads, Reading};
 use super::leader::LeaderChange;
 use super::load::{Band, Load};
 use super::plan::Plan;
 use super::targets::Fault;
 use super::wait::{Flag, retry_for};
 use super::workload::{self, Actor, Client, Endpoint, Route, Shared};
-use super::{Files, Test, durability, faults, nemesis};
+use super::{Files, Test, faults, nemesis};
 use crate::common::progress::Progress;
 use crate::tools::log::Log;
 use futures_util::future::join_all;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 use synod_check::history::{Header, History};
-use synod_check::judge::Consistency;
 use synod_protocols::rng::{Rng, keyed};
 
-/// First pause before final reads that lack a write are repeated. It doubles each time.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(250);
 const INTERRUPTED: &str = "The test was interrupted before its first operation.";
 
 /// Result of a run.
@@ -31,6 +29,10 @@ pub struct Recording {
     pub problem: Option<Problem>,
     /// Summary of the check of durability, and of the target's own checks.
     pub audit: Option<String>,
+    /// Each node's name with the result of its final reads. Empty if the run has not reached them.
+    pub readings: Vec<(String, Reading)>,
+    /// Descriptions of the repairs of nodes.
+    pub repairs: Vec<String>,
     /// Nodes that the test has started.
     pub nodes: Vec<Node>,
 }
@@ -123,8 +125,13 @@ impl Run<'_> {
         let lack = nemesis.or_else(|| self.plan.workload.untested(shared.log.borrow().so_far()));
         let lack = lack.or_else(|| faults::untested(self.plan, &bands));
         load.note("the load ends");
+        let repairs = cluster.as_ref().map(|cluster| cluster.repairs.clone()).unwrap_or_default();
+        let mut readings = Vec::new();
         let finished = match loaded {
-            Some(Ok(())) => self.interrupt.unless(self.finish(&load, &bands, &mut clients, cluster)).await,
+            Some(Ok(())) => {
+                let finish = self.finish(&load, &bands, &mut clients, endpoints, cluster, &mut readings);
+                self.interrupt.unless(finish).await
+            }
             other => other.map(|failed| failed.map(|()| None)),
         };
         shared.fatal.get().cloned().map_or(Ok(()), Err)?;
@@ -139,7 +146,17 @@ impl Run<'_> {
         log.problem().cloned().map_or(Ok(()), Err)?;
         let mut history = log.so_far().clone();
         history.number_lines();
-        Ok(Recording { history, began, bands, problem, audit, leaders: load.take_leaders(), nodes })
+        Ok(Recording {
+            history,
+            began,
+            bands,
+            problem,
+            audit,
+            readings,
+            repairs,
+            leaders: load.take_leaders(),
+            nodes,
+        })
     }
 
     async fn load(
@@ -166,24 +183,28 @@ impl Run<'_> {
     }
 
     /// Waits for a write after the last fault, makes the final reads, and ends the target's own checks.
-    /// Returns the summary of the checks.
+    /// Returns the summary of the checks, and sets `readings`.
     async fn finish(
         &self,
         load: &Load<'_>,
         bands: &[Band],
         clients: &mut [Box<dyn Client>],
+        endpoints: &[Endpoint],
         cluster: Option<&mut Cluster>,
+        readings: &mut Vec<(String, Reading)>,
     ) -> Result<Option<String>, Problem> {
         self.progress.set_message("a write after the last fault");
         self.plan.target.settle().await;
-        clients.iter_mut().for_each(|client| client.route().is_pinned = false);
+        clients.iter_mut().for_each(|client| client.route().set_exclusive(false));
         let has_recovered = match bands.iter().filter_map(|band| band.to).max() {
             Some(healed) => load.drive_until_change(clients, self.options.rate, healed).await,
             None => true,
         };
 
         self.progress.set_message("final reads");
-        let durability = self.final_reads(clients, &load.shared).await;
+        let FinalReads { nodes, durability } =
+            final_reads::run(self.plan, clients, &load.shared, endpoints, cluster.as_deref(), bands).await;
+        *readings = nodes;
         let mut audit = Ok(None);
         if let Some(cluster) = cluster {
             cluster.check_alive()?;
@@ -201,40 +222,6 @@ impl Run<'_> {
             (Ok(durability), Ok(audit)) => {
                 Ok(durability.into_iter().chain(audit).reduce(|first, second| format!("{first}; {second}")))
             }
-        }
-    }
-
-    /// Lets every client read all data, and checks that no write is lost. If the model allows stale reads,
-    /// the nodes get time to catch up.
-    async fn final_reads(
-        &self,
-        clients: &mut [Box<dyn Client>],
-        shared: &Shared,
-    ) -> Result<Option<String>, Problem> {
-        let Plan { retry, required, .. } = *self.plan;
-        let may_be_stale = !matches!(required, Consistency::Linearizable | Consistency::StrictSerializable);
-        let until = Instant::now() + if may_be_stale { retry } else { Duration::ZERO };
-        let mut pause = CATCH_UP_PAUSE;
-        loop {
-            let is_last = Instant::now() >= until;
-            let first = shared.operations();
-            let finished = join_all(clients.iter_mut().map(|client| client.finish(retry))).await;
-            let failed = finished.iter().filter(|has_finished| !**has_finished).count();
-            if failed > 0 {
-                return Err(Problem::Inconclusive(format!(
-                    "the final reads of {failed} of {} clients failed or did not converge, so writes may be \
-                     lost. Read the errors in the report, and let a nemesis end its faults",
-                    finished.len()
-                )));
-            }
-
-            let checked = durability::check(shared.log.borrow().so_far(), first);
-            let has_converged = durability::keys_agree(shared.log.borrow().so_far(), first);
-            if checked.is_ok() && has_converged || is_last {
-                return checked.map_err(Problem::Violation);
-            }
-            tokio::time::sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
-            pause *= 2;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Namespaces, power losses, damage, clocks, and faults of the leader.
 
 use super::recipes::{EXAMPLE, recipe};
-use super::{require_namespaces, run, run_until, start};
+use super::{Ended, require_namespaces, run, run_until, start};
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -77,18 +77,30 @@ fn a_damaged_node_may_refuse_to_start() {
     synod_testkit::require("python3");
     for (refusal, expected) in [("true", "got its intact files back"), ("echo >mark", "stays out of service")]
     {
-        // The nodes are independent. The seed damages one that the only client does not use.
-        let node = format!(
-            "test -e mark || (sleep 0.1; echo intact >mark); grep -qx intact mark && STORE; {refusal}"
-        );
-        let (file, _) =
-            recipe(&node, "CLIENT", "nodes = 3\nscratch = ['store.db', 'store.db-wal', 'store.db-shm']");
-        let options = "--clients 1 --timeout 60s --faults bit-flip --rounds 2 --seed 5";
-        let ended = run(&format!("{} {options}", file.path().display()), &[]);
+        let ended = with_damaged_mark(&format!("grep -qx intact mark && SHARED; {refusal}"));
         ended.expect(0, "holds");
         let first = &ended.faults()[0];
         assert!(first["detail"].as_str().is_some_and(|detail| detail.ends_with(expected)), "{first}");
+        assert_eq!(ended.reason().contains("was not read"), refusal != "true");
     }
+}
+
+#[test]
+fn a_node_whose_damage_is_undone_must_not_crash() {
+    synod_testkit::require("python3");
+    // After its refusal and its restart, the node ends as soon as the test has noted both.
+    let node = "grep -qx intact mark || { touch ../refused{number}; exit 1; }; SHARED & \
+                until test -e ../refused{number} && grep -q \"files back\" ../../history.jsonl; \
+                do sleep 0.1; done; exit 9";
+    with_damaged_mark(node).expect(1, "ended by itself with exit status: 9");
+}
+
+/// Flips bits in the file `mark` of one of three nodes, which has the text `intact` at first.
+fn with_damaged_mark(node: &str) -> Ended {
+    let node = format!("test -e mark || (sleep 0.{{number}}; echo intact >mark); {node}");
+    let (file, _) = recipe(&node, "CLIENT", "nodes = 3");
+    let options = "--clients 1 --timeout 60s --faults bit-flip --rounds 2 --fault-interval 2s --seed 5";
+    run(&format!("{} {options}", file.path().display()), &[])
 }
 
 #[test]

@@ -9,13 +9,14 @@ pub(super) const EXAMPLE: &str = "examples/recipe/store.toml";
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipe");
 
 /// Writes a recipe of one node from two shell scripts. `STORE` and `CLIENT` are the example's programs.
+/// Nodes that run `SHARED` use one database, and exchange no traffic.
 /// Also returns the arguments that test it.
 pub(super) fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, String) {
+    let store =
+        |data| format!("python3 \"{FOLDER}/store.py\" 1 {data} {{host}} {{port}} {{peer_port}} {{peers}}");
     let text = format!("start = ['sh', '-c', '{node}']\nclient = ['sh', '-c', '{client}']\n{more}")
-        .replace(
-            "STORE",
-            &format!("python3 \"{FOLDER}/store.py\" 1 . {{host}} {{port}} {{peer_port}} {{peers}}"),
-        )
+        .replace("STORE", &store("."))
+        .replace("SHARED", &store(".."))
         .replace("CLIENT", &format!("python3 \"{FOLDER}/client.py\""));
     let file = NamedTempFile::with_suffix(".toml").expect("a file");
     std::fs::write(&file, format!("workloads = ['get-put']\n{text}")).expect("written");
@@ -66,8 +67,7 @@ fn a_partition_of_nodes_that_exchange_no_traffic_is_never_valid() {
     let (_file, words) = recipe("true", "CLIENT", more);
     run(&words, &[]).expect(3, "does not use {host}");
     synod_testkit::require("python3");
-    // Each node is a store of its own, and the only client stays with the first.
-    let (file, _) = recipe("STORE", "CLIENT", more);
+    let (file, _) = recipe("sleep 0.{number}; SHARED", "CLIENT", more);
     let words = format!("{} --clients 1 --timeout 60s", file.path().display());
     run_until(2, &words, &[], |ended| ended.reason().contains("had no effect")).expect(2, "partition");
 }
@@ -83,6 +83,48 @@ fn faulty_programs_are_errors_and_not_verdicts() {
     ] {
         let (_file, words) = recipe(node, client, "");
         run(&words, &[]).expect(3, expected);
+    }
+}
+
+#[test]
+fn every_node_is_read_even_if_no_client_uses_it() {
+    synod_testkit::require("python3");
+    // Each node is a store of its own, and the only client stays with the first during the load.
+    let (file, _) = recipe("STORE", "CLIENT", "nodes = 2\nfaults = []");
+    let words = format!("{} --clients 1 --timeout 60s", file.path().display());
+    run_until(1, &words, &[], |ended| ended.code == 1).expect(1, "c0 at n2 read null");
+}
+
+#[test]
+fn a_crash_of_a_client_is_an_unknown_outcome_and_the_run_goes_on() {
+    synod_testkit::require("python3");
+    let (_file, words) = recipe("STORE", "sed -u 30q | CLIENT", "faults = []");
+    run_until(2, &words, &[], |ended| {
+        ended.code == 0 && ended.text("history.jsonl").contains("it has ended")
+    });
+}
+
+#[test]
+fn a_recipe_repairs_a_node_that_ends_or_hangs_at_its_restart() {
+    synod_testkit::require("python3");
+    for (otherwise, symptom) in [("exit 7", "ended at its restart"), ("sleep 600", "was not ready")] {
+        let more = "init = ['touch', 'clean']\nrepair = ['touch', 'clean']\nready_timeout = '10s'";
+        let (_file, words) = recipe(&format!("rm clean && STORE; {otherwise}"), "CLIENT", more);
+        let ended = run(&format!("{words} --faults kill --rounds 1"), &[]);
+        ended.expect(0, "holds");
+        assert_eq!(ended.json["repairs"][0], format!("n1 {symptom}, and was repaired"));
+    }
+}
+
+#[test]
+fn the_command_for_a_cold_start_runs_only_after_a_total_stop() {
+    synod_testkit::require("python3");
+    let more = "nodes = 2\ncold_start = ['echo', 'cold start']";
+    let (_file, words) = recipe("sleep 0.{number}; SHARED", "CLIENT", more);
+    for (fault, count) in [("kill", 0), ("kill-all", 1)] {
+        let ended = run(&format!("{words} --faults {fault} --rounds 1"), &[]);
+        ended.expect(0, "holds");
+        assert_eq!(ended.text("n1.log").matches("cold start").count(), count * ended.faults().len());
     }
 }
 

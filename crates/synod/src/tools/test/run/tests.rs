@@ -7,6 +7,7 @@ use crate::tools::test::workload::RequestError;
 use crate::tools::test::workload::generated::{self, Driver, Mix};
 use clap::{Args, FromArgMatches};
 use std::collections::HashMap;
+use std::time::Duration;
 use synod_check::history::{Call, Reply};
 
 /// Behaviour of the store after the load.

@@ -131,7 +131,7 @@ async fn replace(cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
     cluster.lose_data(node, Fault::LostDisk).await?;
     set_membership(&others, &url, true).await?;
     cluster.nodes[node].joining = vec!["--initial-cluster-state=existing".into()];
-    cluster.start(node)
+    cluster.start(node).await
 }
 
 /// Adds or removes the member with this peer URL, and waits until all others know it.

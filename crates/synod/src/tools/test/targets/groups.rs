@@ -180,6 +180,10 @@ impl Target for Groups {
         })
     }
 
+    fn serving(&self, nodes: usize) -> usize {
+        if self.shrunk.get().is_some() { nodes / GROUPS } else { nodes }
+    }
+
     fn end_audit<'a>(&'a self, _: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
         Box::pin(async move { summary(self.moves.get(), self.grown.is_some(), self.shrunk.get()).map(Some) })
     }

@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::rc::Rc;
+use std::time::Duration;
 use std::{env, fmt, io};
 use synod_launcher::Signal;
 use synod_protocols::rng::Rng;
@@ -152,7 +153,8 @@ pub trait Target {
         None
     }
 
-    /// Returns the maximum number of nodes that two overlapping faults may hit together.
+    /// Returns the maximum number of nodes that overlapping faults may hit together. A node that stays out of
+    /// service counts as one of them.
     fn tolerates(&self) -> usize {
         NODES_MAX
     }
@@ -178,6 +180,36 @@ pub trait Target {
 
     /// True if a node can serve clients now.
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool>;
+
+    /// Returns the time that a node may need to become ready, if the user has set it.
+    fn ready_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the end of the message about a node that was not ready in time.
+    fn advice_if_late(&self) -> &'static str {
+        ""
+    }
+
+    /// Returns the command that repairs a stopped node which has not become ready after a fault.
+    fn repair(&self, _nodes: &[Node], _node: usize) -> Option<Command> {
+        None
+    }
+
+    /// Returns the command that must run before the nodes start again after all were stopped.
+    fn cold_start(&self, _nodes: &[Node]) -> Option<Command> {
+        None
+    }
+
+    /// Returns the number of nodes, from the first, that are still part of the system after the load.
+    fn serving(&self, nodes: usize) -> usize {
+        nodes
+    }
+
+    /// False if the system may be one whose followers refuse all requests.
+    fn serves_at_all_nodes(&self) -> bool {
+        true
+    }
 
     /// Returns the address at which a node serves the workload.
     fn workload_address(&self, node: &Node) -> SocketAddr {
@@ -238,8 +270,14 @@ pub trait Target {
     ) -> Boxed<'a, Result<Effect, Problem>> {
         Box::pin(async move {
             cluster.lose_data(node, fault).await?;
-            cluster.start(node).map(|()| Effect::Applied)
+            cluster.start(node).await.map(|()| Effect::Applied)
         })
+    }
+
+    /// True if a damaged node that refuses to serve has an exit code of its own, so that
+    /// [`Target::replace_damaged`] can tell that from a crash.
+    fn announces_refusal(&self) -> bool {
+        false
     }
 
     /// Replaces a damaged node that has ended with this status, or else is not ready. Returns false if the

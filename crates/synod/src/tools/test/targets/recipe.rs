@@ -8,12 +8,16 @@ use crate::tools::test::wait::Boxed;
 use crate::tools::test::workload::custom::Template;
 use crate::tools::test::workload::generated::Mix;
 use crate::tools::test::workload::{Workload, program};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
+use std::time::Duration;
 use synod_check::judge::{Consistency, Object};
+use synod_server::parse_duration;
 
 /// Maximum size of a recipe in bytes. A larger file is refused.
 const RECIPE_BYTES_MAX: usize = 64 << 10;
@@ -39,13 +43,17 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     Ok(Rc::new(Recipe { directory: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
 
-#[derive(Debug, serde::Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Recipe {
     nodes: Option<usize>,
     init: Option<Vec<String>>,
     start: Vec<String>,
     ready: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "duration")]
+    ready_timeout: Option<Duration>,
+    repair: Option<Vec<String>>,
+    cold_start: Option<Vec<String>>,
     leader: Option<Vec<String>>,
     client: Vec<String>,
     model: Option<Vec<String>>,
@@ -64,6 +72,12 @@ struct Recipe {
     directory: String,
 }
 
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    let expected = |_| D::Error::custom("expected a time such as \"3m\"");
+    let text = String::deserialize(deserializer).map_err(expected)?;
+    parse_duration(&text).map(Some).map_err(D::Error::custom)
+}
+
 fn parse(text: &str) -> Result<Recipe, String> {
     if text.len() > RECIPE_BYTES_MAX {
         return Err(format!("a recipe has at most {RECIPE_BYTES_MAX} bytes."));
@@ -71,7 +85,13 @@ fn parse(text: &str) -> Result<Recipe, String> {
     let recipe: Recipe = toml::from_str(text).map_err(|error| error.to_string())?;
     check_command("start", &recipe.start, &PLACEHOLDERS)?;
     check_command("client", &recipe.client, &PLACEHOLDERS[..1])?;
-    for (key, words) in [("init", &recipe.init), ("ready", &recipe.ready), ("leader", &recipe.leader)] {
+    for (key, words) in [
+        ("init", &recipe.init),
+        ("ready", &recipe.ready),
+        ("repair", &recipe.repair),
+        ("cold_start", &recipe.cold_start),
+        ("leader", &recipe.leader),
+    ] {
         words.iter().try_for_each(|words| check_command(key, words, &PLACEHOLDERS))?;
     }
     let possible =
@@ -194,6 +214,26 @@ impl Target for Recipe {
         self.filled(&self.start, nodes, node)
     }
 
+    fn ready_timeout(&self) -> Option<Duration> {
+        self.ready_timeout
+    }
+
+    fn advice_if_late(&self) -> &'static str {
+        ". If it needs more time or help, set `ready_timeout`, `repair` or `cold_start` in the recipe"
+    }
+
+    fn repair(&self, nodes: &[Node], node: usize) -> Option<Command> {
+        Some(self.filled(self.repair.as_ref()?, nodes, node))
+    }
+
+    fn cold_start(&self, nodes: &[Node]) -> Option<Command> {
+        Some(self.filled(self.cold_start.as_ref()?, nodes, 0))
+    }
+
+    fn serves_at_all_nodes(&self) -> bool {
+        false
+    }
+
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
         Box::pin(async move {
             let is_listening = tokio::net::TcpStream::connect(nodes[node].client).await.is_ok();
@@ -259,6 +299,9 @@ mod tests {
         for (line, expected) in [
             ("init = []", "`init` is empty"),
             ("ready = ['a', '{prot}']", "no placeholder {prot}"),
+            ("repair = []", "`repair` is empty"),
+            ("cold_start = ['{node}']", "no placeholder {node}"),
+            ("ready_timeout = 90", "a time such as"),
             ("leader = []", "`leader` is empty"),
             ("scratch = ['.']", "a file or a subdirectory"),
             ("nodes = 0", "from 1 to 9"),

@@ -81,6 +81,10 @@ impl Client for Generator {
         self.driver.route()
     }
 
+    fn disconnect(&mut self) {
+        self.driver.disconnect();
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         self.driver.prepare(header)
     }
@@ -92,6 +96,10 @@ impl Client for Generator {
 
     fn finish(&mut self, timeout: Duration) -> Boxed<'_, bool> {
         Box::pin(async move {
+            // Without reads, any operation shows that the node serves, and its answer may reveal a loss.
+            if self.reads_from == self.templates.len() {
+                return eventually(timeout, async || self.step().await).await;
+            }
             for read in self.reads_from..self.templates.len() {
                 if !eventually(timeout, async || self.run(read, true).await).await {
                     return false;
@@ -108,6 +116,7 @@ impl Client for Generator {
 
 impl Generator {
     async fn run(&mut self, template: usize, is_final: bool) -> bool {
+        self.driver.warm_up().await;
         let Actor { name, shared, .. } = &self.actor;
         let call = self.templates[template].call(shared);
         let call = if is_final { call.into_final() } else { call };

@@ -23,6 +23,14 @@ const AMOUNT_MAX: u64 = 40;
 pub trait Driver {
     fn route(&mut self) -> &mut Route;
 
+    /// Closes the connection, if the next request would use it whatever the route says.
+    fn disconnect(&mut self) {}
+
+    /// Waits until a request can be sent. That time is not part of the operation.
+    fn warm_up(&mut self) -> Boxed<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Creates the run's data, with the header's `initial`. A late repetition must change nothing.
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
 
@@ -164,6 +172,10 @@ impl Client for Generator {
         self.driver.route()
     }
 
+    fn disconnect(&mut self) {
+        self.driver.disconnect();
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         if self.mix == Mix::Bank {
             header.initial = accounts().into_iter().map(|name| (name, BALANCE)).collect();
@@ -217,6 +229,7 @@ impl Client for Generator {
 impl Generator {
     /// Runs and records an operation. Returns its reply if it succeeded.
     async fn run(&mut self, call: Call, is_final: bool) -> Option<Reply> {
+        self.driver.warm_up().await;
         let node = self.driver.route().node().name.clone();
         let work = async {
             let result = self.driver.execute(&call).await;

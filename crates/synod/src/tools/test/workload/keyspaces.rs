@@ -60,6 +60,10 @@ impl Driver for Keyspaces {
         &mut self.route
     }
 
+    fn disconnect(&mut self) {
+        self.client = None;
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         Box::pin(async move {
             for name in self.names.clone() {
@@ -139,7 +143,8 @@ impl Keyspaces {
         let route = &self.route;
         // A client that repeats its requests fails over, because the group of its node may be removed.
         let (timeouts, nodes) = if self.repeats { (REPEAT_TIMEOUTS, route.endpoints.len()) } else { (1, 1) };
-        let nodes = route.endpoints.iter().cycle().skip(route.at).take(nodes);
+        let nodes =
+            route.endpoints.iter().cycle().skip(route.at).take(if route.is_exclusive { 1 } else { nodes });
         let client = match &mut self.client {
             Some(client) => client,
             none => none.insert(client(route, nodes, route.timeout * timeouts)?),

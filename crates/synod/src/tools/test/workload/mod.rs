@@ -74,6 +74,16 @@ impl Workload {
 pub trait Client {
     fn route(&mut self) -> &mut Route;
 
+    /// Closes the connections, so that the next request follows the route.
+    fn disconnect(&mut self);
+
+    /// Sends the next request to the node with this index.
+    fn move_to(&mut self, node: usize) {
+        if std::mem::replace(&mut self.route().at, node) != node {
+            self.disconnect();
+        }
+    }
+
     /// Writes the initial data, and describes it in the header. It is repeated until it succeeds.
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
 
@@ -161,7 +171,9 @@ pub struct Route {
     endpoints: Vec<Endpoint>,
     at: usize,
     /// True if the client stays with a failing node. Stale reads happen there.
-    pub is_pinned: bool,
+    is_pinned: bool,
+    /// True if no other node may answer in place of the current one, even if that is unavailable.
+    is_exclusive: bool,
     /// Timeout of a request.
     timeout: Duration,
     login: Login,
@@ -172,11 +184,29 @@ impl Route {
     pub fn new(endpoints: &[Endpoint], number: usize, timeout: Duration) -> Route {
         let at = number % endpoints.len();
         let is_pinned = number / endpoints.len() % 2 == 1;
-        Route { endpoints: endpoints.to_vec(), at, is_pinned, timeout, login: Login::default() }
+        Route {
+            endpoints: endpoints.to_vec(),
+            at,
+            is_pinned,
+            is_exclusive: false,
+            timeout,
+            login: Login::default(),
+        }
     }
 
     pub fn with_login(self, login: Login) -> Route {
         Route { login, ..self }
+    }
+
+    /// Returns the index of the current node.
+    pub fn at(&self) -> usize {
+        self.at
+    }
+
+    /// Sends all requests only to the current node, or lets them fail over again.
+    pub fn set_exclusive(&mut self, is_exclusive: bool) {
+        self.is_exclusive = is_exclusive;
+        self.is_pinned = is_exclusive;
     }
 
     fn node(&self) -> &Endpoint {

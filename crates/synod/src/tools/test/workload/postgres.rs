@@ -68,6 +68,10 @@ impl Driver for Table {
         &mut self.route
     }
 
+    fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let table = &self.name;
         let mut sql = format!(

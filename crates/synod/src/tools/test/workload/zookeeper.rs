@@ -71,6 +71,10 @@ impl Driver for Nodes {
         &mut self.route
     }
 
+    fn disconnect(&mut self) {
+        self.session = None;
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let keys = (0..KEYS).map(generated::key).chain([REGISTER.into()]).map(|name| (name, None));
         let initial = header.initial.as_object().into_iter().flatten();

@@ -143,7 +143,7 @@ impl Target for Synod {
                 }
                 _ => cluster.lose_data(node, fault).await?,
             }
-            cluster.start(node)?;
+            cluster.start(node).await?;
             match cluster.ready_or_ended(node).await? {
                 // If the lost records were never acknowledged, the member may start.
                 None if fault == Fault::LogCut => Ok(Effect::Applied),
@@ -154,6 +154,10 @@ impl Target for Synod {
                 Some(status) => Err(cluster.crashed(node, status)),
             }
         })
+    }
+
+    fn announces_refusal(&self) -> bool {
+        true
     }
 
     fn replace_damaged<'a>(
@@ -224,7 +228,7 @@ impl Synod {
         let (token, id) = retry_for(SETTLE_TIMEOUT, attempt).await?;
         cluster.lose_data(node, Fault::LostDisk).await?;
         cluster.nodes[node].joining = vec!["--token".into(), token];
-        cluster.start(node)?;
+        cluster.start(node).await?;
         cluster.settle().await?;
         let votes = async || {
             etcd::members(&others[0])

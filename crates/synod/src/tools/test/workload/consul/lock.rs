@@ -34,6 +34,10 @@ impl Client for Locker {
         &mut self.api.route
     }
 
+    fn disconnect(&mut self) {
+        self.api.disconnect();
+    }
+
     /// The sessions belong to a node of their own, because a fault may remove a server.
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         header.more.insert("expires".into(), false.into());

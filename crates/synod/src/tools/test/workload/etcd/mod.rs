@@ -86,6 +86,11 @@ impl super::Client for Client {
         &mut self.session.route
     }
 
+    fn disconnect(&mut self) {
+        self.session.disconnect();
+        self.watch.close();
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         if self.kind == Kind::Lease {
             header.more.insert("grace".into(), GRACE_S.into());

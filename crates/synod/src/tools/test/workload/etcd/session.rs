@@ -104,6 +104,10 @@ impl Session {
         }
     }
 
+    pub fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
     /// Closes the connection, and advances the route.
     pub fn reconnect(&mut self) {
         self.connection = None;

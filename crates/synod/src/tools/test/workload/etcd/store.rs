@@ -25,6 +25,10 @@ impl Driver for Store {
         &mut self.session.route
     }
 
+    fn disconnect(&mut self) {
+        self.session.disconnect();
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let initial = header.initial.as_object().into_iter().flatten();
         let initial = initial.map(|(name, value)| (name.clone(), value.to_string())).collect();

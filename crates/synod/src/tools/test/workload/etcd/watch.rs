@@ -46,6 +46,11 @@ impl Watch {
         Watch { next: revision + 1, wants_progress, ..Watch::default() }
     }
 
+    /// Closes the stream. The next one resumes where it has ended.
+    pub fn close(&mut self) {
+        self.open = None;
+    }
+
     /// Connects if necessary, and returns the responses that arrive within a short time.
     async fn receive(&mut self, session: &mut Session, prefix: &str) -> Result<Reply, RequestError> {
         let mut open = match self.open.take() {
