@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::{Wire, wire_format};
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseTerm, TTL_MAX};
 use synod_replica::model::locks::{DELAY_MAX, Mode};
 
@@ -11,8 +12,10 @@ pub(crate) const TAG: u8 = 0x80;
 /// First byte of a command that depends on a sequencer.
 pub(crate) const GUARD_TAG: u8 = 0x81;
 
-/// Maximum length of a lock's name in bytes. A longer one is refused.
-pub const NAME_BYTES_MAX: usize = 256;
+/// Maximum length of a lock's name in bytes, which is that of a key. A longer one is refused.
+pub const NAME_BYTES_MAX: usize = 4 << 10;
+/// Maximum length of a name in the first cluster version.
+const FIRST_NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a claim's label and of its key, in bytes. A longer one is refused.
 pub const LABEL_BYTES_MAX: usize = 256;
 /// Maximum size of a claim's value in bytes. A larger one is refused.
@@ -81,7 +84,7 @@ wire_format!(enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// See [`check_name`].
-    #[error("the lock's name is invalid: use 1 to {NAME_BYTES_MAX} ASCII characters, without spaces")]
+    #[error("the lock's name is invalid: use 1 to {NAME_BYTES_MAX} bytes of UTF-8, without a zero byte")]
     Name,
     /// See [`TTL_MAX`].
     #[error("the time to live is out of range: use more than 0 and at most {TTL_MAX:?}")]
@@ -153,11 +156,21 @@ impl Claim {
     }
 }
 
-/// Checks the name of a lock. It is a part of sequencers, which must fit into a header of HTTP.
+/// Checks the name of a lock. A zero byte ends it in the keys of its queue.
 ///
 /// # Errors
 /// [`Refusal::Name`].
 pub fn check_name(name: &str) -> Result<(), Refusal> {
-    let fits = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
+    let fits = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
     if fits { Ok(()) } else { Err(Refusal::Name) }
+}
+
+/// Returns the first cluster version in which a lock can have this name.
+pub fn version_of_name(name: &str) -> u8 {
+    if name.len() <= FIRST_NAME_BYTES_MAX && is_plain(name) { Versions::FIRST } else { Versions::SECOND }
+}
+
+/// True if a name fits into a header of HTTP as it is.
+pub(crate) fn is_plain(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_graphic())
 }

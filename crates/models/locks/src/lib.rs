@@ -26,7 +26,9 @@ mod state;
 mod tests;
 
 pub use changes::{Changes, Topic};
-pub use command::{Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, VALUE_BYTES_MAX, check_name};
+pub use command::{
+    Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, VALUE_BYTES_MAX, check_name, version_of_name,
+};
 pub use sequencer::{InvalidSequencer, Sequencer, mode_name};
 pub use state::{HOLDERS_MAX, Locks, Status};
 pub use synod_replica::leases::TTL_MAX;

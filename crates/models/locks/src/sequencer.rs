@@ -1,14 +1,20 @@
 //! Sequencers, and commands that depend on one.
 
-use crate::command::{GUARD_TAG, check_name};
+use crate::command::{GUARD_TAG, check_name, is_plain};
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 use std::str::FromStr;
 use synod_replica::model::locks::{Generation, Mode, Owner};
 
+/// End of a sequencer whose name is percent-encoded. Without it, a `%` is a part of the name.
+const ENCODED: &str = ":encoded";
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+
 /// Proof that a claim holds a lock. It is valid until the claim ends, and stale ever after.
 ///
-/// Its text is `LOCK:MODE:GENERATION:CLAIM`.
+/// Its text is `LOCK:MODE:GENERATION:CLAIM`, and must fit into a header of HTTP. So a name with spaces,
+/// control characters or other than ASCII is percent-encoded, and `:encoded` is appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
     /// Name of the lock.
@@ -51,7 +57,11 @@ pub fn mode_name(mode: Mode) -> &'static str {
 
 impl fmt::Display for Sequencer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}:{}:{}", self.lock, mode_name(self.mode), self.generation.0, self.claim.0)
+        let holder = format_args!("{}:{}:{}", mode_name(self.mode), self.generation.0, self.claim.0);
+        match is_plain(&self.lock) {
+            true => write!(f, "{}:{holder}", self.lock),
+            false => write!(f, "{}:{holder}{ENCODED}", utf8_percent_encode(&self.lock, ESCAPED)),
+        }
     }
 }
 
@@ -60,13 +70,18 @@ impl FromStr for Sequencer {
 
     fn from_str(text: &str) -> Result<Sequencer, InvalidSequencer> {
         let parse = || {
-            let mut parts = text.rsplitn(4, ':');
+            let encoded = text.strip_suffix(ENCODED);
+            let mut parts = encoded.unwrap_or(text).rsplitn(4, ':');
             let claim = Owner(parts.next()?.parse().ok()?);
             let generation = Generation(parts.next()?.parse().ok()?);
             let name = parts.next()?;
             let mode = [Mode::Exclusive, Mode::Shared].into_iter().find(|mode| mode_name(*mode) == name)?;
-            let lock = parts.next().filter(|lock| check_name(lock).is_ok())?.to_owned();
-            Some(Sequencer { lock, mode, generation, claim })
+            let lock = match encoded {
+                Some(_) => percent_decode_str(parts.next()?).decode_utf8().ok()?.into_owned(),
+                None => parts.next()?.to_owned(),
+            };
+            let is_valid = check_name(&lock).is_ok() && is_plain(&lock) == encoded.is_none();
+            is_valid.then_some(Sequencer { lock, mode, generation, claim })
         };
         parse().ok_or(InvalidSequencer)
     }

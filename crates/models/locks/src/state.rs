@@ -9,7 +9,7 @@
 //! | `w`, a lock's name, a zero, an id in eight bytes | the id of a claim that waits |
 
 use crate::changes::{Changes, Topic};
-use crate::command::{Claim, Command, GUARD_TAG, Refusal, TAG};
+use crate::command::{Claim, Command, GUARD_TAG, Refusal, TAG, version_of_name};
 use crate::sequencer::Sequencer;
 use bytes::Bytes;
 use std::mem;
@@ -258,8 +258,11 @@ impl DataModel for Locks {
     }
 
     fn required_version(command: &Bytes) -> Option<u8> {
-        (Command::from_log(command).is_some() || Sequencer::from_log(command).is_some())
-            .then_some(Versions::FIRST)
+        match Command::from_log(command) {
+            Some(Command::Claim { claim, .. }) => Some(version_of_name(&claim.lock)),
+            Some(_) => Some(Versions::FIRST),
+            None => Sequencer::from_log(command).map(|(sequencer, _)| version_of_name(&sequencer.lock)),
+        }
     }
 
     fn guarded(command: &Bytes) -> Option<Bytes> {

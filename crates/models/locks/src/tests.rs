@@ -155,3 +155,20 @@ fn commands_have_the_documented_bytes() {
     let sequencer: Sequencer = "a:shared:1:2".parse().expect("a sequencer");
     assert_eq!(sequencer.guard(), b"\x81a:shared:1:2\0"[..]);
 }
+
+#[test]
+fn any_name_fits_into_a_header_and_new_kinds_need_the_second_version() {
+    let long = "a".repeat(NAME_BYTES_MAX);
+    for (name, version) in [("a%20b", 3), ("a:encoded", 3), ("a b", 4), ("Zürich\n%41:", 4), (&long, 4)] {
+        let claim = Claim { lock: name.into(), ..request(Exclusive) };
+        let command = Command::Claim { claim, queues: false };
+        assert_eq!(Locks::required_version(&command.to_log()), Some(version), "{name}");
+
+        let sequencer = Locks::empty().run(command).ok().flatten().and_then(|it| it.sequencer).expect("held");
+        let text = sequencer.to_string();
+        assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text}");
+        assert_eq!(text.parse().as_ref(), Ok(&sequencer));
+        assert_eq!(Locks::required_version(&sequencer.guard()), Some(version), "{name}");
+    }
+    assert_eq!(check_name("a\0b"), Err(Refusal::Name));
+}

@@ -22,6 +22,7 @@ use synod_api::locks::{
 use synod_etcd::{Limit, prefix_end};
 use synod_locks::{
     Claim, Command, Locks, Mode, Owner, Refusal, Sequencer, Status, Topic, check_name, mode_name,
+    version_of_name,
 };
 use synod_replica::expiry::DRIFT_PPM;
 use synod_replica::model::{DataModel, ModelError, locks};
@@ -86,6 +87,11 @@ routes!(
             key: cx.request.idempotency_key(cx.user())?.map(|key| key.id),
         };
         claim.check()?;
+        if cx.replica.version() < version_of_name(&claim.lock) {
+            let why = "the lock's name needs a finalized upgrade: run `synod upgrade finalize`, or use at \
+                       most 256 ASCII characters without spaces";
+            return Err(bad_request(ErrorCode::Name, why).into());
+        }
         let value_bytes = claim.value.as_ref().map_or(0, Bytes::len);
         let growth = Growth::of_record(claim.lock.len() + claim.label.len() + value_bytes);
         cx.check_space_for(&cx.holder(), growth, Some(Records::Claims)).map_err(no_space)?;
@@ -253,6 +259,10 @@ routes!(
 /// Checks a lock's name, and the permission to read it or to change it.
 fn permit(cx: &Context<'_, '_>, lock: &str) -> Result<(), Halt> {
     check_name(lock)?;
+    // Names that are not UTF-8 would share a lock, because their bytes are replaced.
+    if cx.request.values(&LOCK).any(|name| str::from_utf8(name).is_err()) {
+        return Err(Refusal::Name.into());
+    }
     let (first, end) = range_of(lock);
     let is_read = cx.request.route.is_read();
     let needed =
