@@ -82,6 +82,14 @@ impl Keyspace {
         Ok(self.read(key, Kind::Register).await?.entry.text().cloned())
     }
 
+    /// Returns the TTL that the last write of a key has set, or `None` if it has none.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn ttl(&mut self, key: &str) -> Result<Option<Duration>> {
+        Ok(self.read(key, Kind::Register).await?.entry.ttl_ms.map(Duration::from_millis))
+    }
+
     /// Sets the value of a key, and removes its TTL.
     ///
     /// # Errors

@@ -102,6 +102,10 @@ pub struct Write {
     /// Condition on the old value. Only for linearizable and sequential keyspaces.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
+    /// Field `version` of an earlier read. The key is written only if nobody has written it since then. Only
+    /// for linearizable and sequential keyspaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchanged_since: Option<String>,
     /// Time after which the key is deleted, unless it is written again. Without it, the key stays. Only for
     /// linearizable and sequential keyspaces.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -181,6 +185,9 @@ pub struct Entry {
     /// Value of a register or a counter. Null if the register does not exist.
     #[serde(default, deserialize_with = "crate::present", skip_serializing_if = "Option::is_none")]
     pub value: Option<Option<Scalar>>,
+    /// Time to live that the last write has set, if any. It counts from that write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
     /// Concurrent values that no later write has replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<Vec<Text>>,
@@ -260,6 +267,13 @@ mod tests {
         assert_eq!(from_value::<Write>(json!({"value": null})).ok(), Some(Write::delete()));
         assert_eq!(from_value::<Write>(json!({})).ok(), Some(Write::default()));
         assert!(from_value::<Write>(json!({"value": "a", "if": {}})).is_err());
+    }
+
+    #[test]
+    fn escapes_never_make_a_large_value_more_than_twice_as_long() {
+        assert_eq!(crate::to_json(&Text::from("\0\0")), json!("\0\0"));
+        assert!(crate::to_json(&Text::from("я\n".repeat(9_000))).is_string());
+        assert!(crate::to_json(&Text::from(vec![0; 9_000])).get("base64").is_some());
     }
 
     #[test]

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A key or a value. In JSON it is a string, or `{"base64": "..."}` if the bytes are not UTF-8.
+/// Size up to which all UTF-8 is a string in JSON, in bytes. It covers every key of a keyspace.
+const PLAIN_BYTES_MAX: usize = 4 << 10;
+
+/// A key or a value. In JSON it is a string, or `{"base64": "..."}` if the bytes are not UTF-8, or if they
+/// are above 4 KiB and so full of control characters that escapes would more than double their size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "Encoded", try_from = "Encoded")]
@@ -67,11 +71,21 @@ enum Encoded {
 
 impl From<Text> for Encoded {
     fn from(text: Text) -> Encoded {
-        match text.as_str() {
+        match text.as_str().filter(|plain| is_compact(plain)) {
             Some(plain) => Encoded::Plain(plain.to_owned()),
             None => Encoded::Base64 { base64: STANDARD.encode(&text.0) },
         }
     }
+}
+
+/// True unless the escapes of JSON could push a value that is within its limit beyond the limit of a body.
+fn is_compact(text: &str) -> bool {
+    let added = |byte| match byte {
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 1,
+        ..b' ' => 5,
+        _ => 0,
+    };
+    text.len() <= PLAIN_BYTES_MAX || text.bytes().map(added).sum::<usize>() <= text.len()
 }
 
 impl TryFrom<Encoded> for Text {

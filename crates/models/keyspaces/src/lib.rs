@@ -39,5 +39,5 @@ pub use state::{ChangedKeys, DEFAULT_NAME, Order, StoredReceipt, Watched, withou
 pub use state::{
     Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
 };
-pub use state::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice};
+pub use state::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice, Ttls};
 pub use transactions::limits::{KEY_BYTES_MAX, Limits};

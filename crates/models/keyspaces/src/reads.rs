@@ -17,7 +17,7 @@
 use crate::session::{SessionError, WAIT};
 use crate::{KeyspaceId, Keyspaces, Model, Version, Visible};
 use bytes::Bytes;
-use synod_protocols::commit::TxnId;
+use synod_protocols::commit::{Item, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Time};
 
@@ -83,7 +83,7 @@ pub enum Progress {
     /// Answer the client.
     Done {
         /// The keys that exist, with their values, in order.
-        pairs: Vec<(Bytes, Bytes)>,
+        pairs: Vec<(Bytes, Item)>,
         /// Log index of the state that was read, for the session's next token.
         index: Index,
         /// Version that was read.
@@ -195,7 +195,7 @@ impl Read {
         }
     }
 
-    fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Vec<(Bytes, Bytes)>>, ReadError> {
+    fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Vec<(Bytes, Item)>>, ReadError> {
         let space = self.request.space;
         let own = (self.coordinator, at);
         if state.registry().keyspace_on_log(space).is_none() {

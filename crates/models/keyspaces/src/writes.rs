@@ -1,11 +1,12 @@
 //! Writes to linearizable and sequential keyspaces. The leader runs the writes of a request as a
 //! [transaction](crate::transactions) on one keyspace, which takes one log entry.
 
+use crate::Version;
 use crate::transactions::{BadRequest, Problem};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use synod_protocols::commit::KeyOp;
+use synod_protocols::commit::{Bounds, KeyOp};
 
 /// A write to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct Put {
     pub ttl: Option<Duration>,
     /// The expected value, or `Some(None)` if the key must not exist.
     pub condition: Option<Option<Bytes>>,
+    /// Version after which the key must not have been written.
+    pub unchanged_since: Option<Version>,
 }
 
 /// Converts writes to the operations of a transaction. The conditions come first, because they refer to the
@@ -34,7 +37,7 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
     }
     let mut conditions = Vec::new();
     let mut puts = Vec::new();
-    for Put { key, value, ttl, condition } in writes {
+    for Put { key, value, ttl, condition, unchanged_since } in writes {
         let key = String::from_utf8(key.into()).map_err(|_| {
             let why =
                 "the key is not UTF-8, which linearizable and sequential keyspaces require: encode it, for \
@@ -42,6 +45,12 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
             BadRequest { code: Problem::Key, why: why.into() }
         })?;
         conditions.extend(condition.map(|value| KeyOp::Expect { key: key.clone(), value }));
+        conditions.extend(unchanged_since.map(|Version(since)| KeyOp::Unchanged {
+            key: key.clone(),
+            is_prefix: false,
+            bounds: Bounds::default(),
+            since,
+        }));
         puts.push(KeyOp::Put { key, value, ttl });
     }
     conditions.append(&mut puts);

@@ -139,7 +139,9 @@ impl Log {
     fn list(&self, space: KeyspaceId, (prefix, after): (&str, &str), max: usize) -> (String, Option<TxnId>) {
         let range = (prefix.as_bytes(), after.as_bytes());
         let page = self.state.visible_values(self.latest(), space, range, max).expect("readable");
-        let pair = |(key, value): &(Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
+        let pair = |(key, item): &(Bytes, synod_protocols::commit::Item)| {
+            format!("{}={}", key.escape_ascii(), item.value.escape_ascii())
+        };
         (page.found.iter().map(pair).collect::<Vec<_>>().join(" "), page.in_doubt)
     }
 

@@ -63,7 +63,7 @@ pub use groups::{
     GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
 };
 pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
-pub use groups::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice};
+pub use groups::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice, Ttls};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use orders::Order;

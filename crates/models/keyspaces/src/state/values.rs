@@ -84,11 +84,6 @@ impl Page {
         self.pairs.last().filter(|_| self.is_full()).map(|(key, _)| key.clone())
     }
 
-    /// Returns the keys with their values.
-    pub(super) fn into_values(self) -> Vec<(Bytes, Bytes)> {
-        self.pairs.into_iter().map(|(key, item)| (key, item.value)).collect()
-    }
-
     /// Adds a key unless it is deleted. Breaks if the page is full.
     fn push(&mut self, (key, item): (Bytes, Option<Item>)) -> ControlFlow<()> {
         if let Some(item) = item.filter(|_| !self.is_full()) {
@@ -164,7 +159,8 @@ impl Keyspaces {
         after: &[u8],
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, ModelError> {
-        Ok(self.stored_page(Start { space, prefix, after, last: None }, max)?.into_values())
+        let page = self.stored_page(Start { space, prefix, after, last: None }, max)?;
+        Ok(page.pairs.into_iter().map(|(key, item)| (key, item.value)).collect())
     }
 
     /// Reads a key for a client, at a version that the state [has](Keyspaces::has_version). `own` is the id
@@ -177,8 +173,8 @@ impl Keyspaces {
         (own, at): (NodeId, Version),
         space: KeyspaceId,
         key: &[u8],
-    ) -> Result<Visible<Option<Bytes>>, ModelError> {
-        let found = self.value_in(View::At(at), space, key)?.map(|item| item.value);
+    ) -> Result<Visible<Option<Item>>, ModelError> {
+        let found = self.value_in(View::At(at), space, key)?;
         Ok(Visible { found, in_doubt: self.prepared.in_doubt((own, at), space, Range::only(key)) })
     }
 
@@ -192,11 +188,11 @@ impl Keyspaces {
         space: KeyspaceId,
         (prefix, after): (&[u8], &[u8]),
         max: usize,
-    ) -> Result<Visible<Vec<(Bytes, Bytes)>>, ModelError> {
+    ) -> Result<Visible<Vec<(Bytes, Item)>>, ModelError> {
         let page = self.page_in(View::At(at), Start { space, prefix, after, last: None }, max)?;
         let in_doubt =
             self.prepared.in_doubt((own, at), space, Range { prefix, after, last: page.last().as_deref() });
-        Ok(Visible { found: page.into_values(), in_doubt })
+        Ok(Visible { found: page.pairs, in_doubt })
     }
 
     pub(super) fn value_in(

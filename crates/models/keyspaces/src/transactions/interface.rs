@@ -347,6 +347,8 @@ pub struct Ended {
     pub version: Option<Version>,
     /// Data read, by participant, in the order of the `get` and `scan` operations. Empty after an abort.
     pub answers: Vec<(String, Vec<Found>)>,
+    /// Times to live of the keys that [`Request::Page`] has read.
+    pub ttls: crate::Ttls,
     /// Names of the external participants that may not have applied the commit yet.
     pub unacknowledged: Vec<String>,
     /// Log index from which on the state includes the transaction's changes.

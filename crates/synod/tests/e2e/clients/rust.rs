@@ -4,6 +4,7 @@ use super::{Cluster, TIMEOUT};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use std::cell::Cell;
 use std::time::Duration;
+use synod_api::keyspaces::{Kind, Write};
 use synod_api::locks;
 use synod_client::plan::Operations;
 use synod_client::{
@@ -248,4 +249,32 @@ async fn any_one_member_serves_a_client_with_a_login_and_a_certificate() -> Resu
     cluster.config.login = Some(Login::new("root", "wrong"));
     assert_eq!(code(&cluster.client().transact(increment).await), Some(ErrorCode::Unauthenticated));
     Ok(())
+}
+
+#[test]
+fn a_ttl_is_read_from_every_group_at_every_level() {
+    let cluster = Cluster::start(&["--groups", "2"]);
+    synod::common::runtime::block_on(async {
+        let mut bank = cluster.client().keyspace("bank");
+        let hour = Duration::from_secs(3_600);
+        let keys = [("a1", Some(hour)), ("a2", None), ("a3", Some(2 * hour))];
+        for (key, ttl) in keys {
+            assert!(bank.put_if(key, None, "1", ttl).await.expect("written"));
+        }
+        for level in [Consistency::Linearizable, Consistency::Eventual] {
+            bank.consistency = Some(level);
+            for (key, ttl) in keys {
+                assert_eq!(bank.ttl(key).await.expect("read"), ttl, "{key}, {level}");
+            }
+            let listed: Vec<_> =
+                bank.entries("", None).map_ok(|it| it.ttl_ms).try_collect().await.expect("read");
+            assert_eq!(listed, [Some(3_600_000), None, Some(7_200_000)], "{level}");
+        }
+
+        bank.consistency = None;
+        let unchanged_since = bank.read("a3", Kind::Register).await.expect("read").version;
+        let write = Write { unchanged_since, ..Write::put("2") };
+        bank.write("a3", &write).await.expect("it is unchanged");
+        assert_eq!(code(&bank.write("a3", &write).await), Some(ErrorCode::Precondition));
+    });
 }

@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::{
     ChangedKeys, Evidence, ExportError, ExportPart, ExportRequest, GroupId, GroupKey, Layout, RangeQuery,
-    Slice, Succession, Version, Watched,
+    Slice, Succession, Ttls, Version, Watched,
 };
 use synod_protocols::commit::one_line;
 use synod_protocols::log::Index;
@@ -229,6 +229,15 @@ pub enum LinkResponse {
         /// True if it knows a leader.
         has_leader: bool,
     },
+    /// Pairs of a range, of which some have a time to live. It needs cluster version 4.
+    ReadWithTtls {
+        /// The pairs.
+        slice: Slice,
+        /// Their times to live.
+        ttls: Ttls,
+        /// True if the member knows a leader.
+        has_leader: bool,
+    },
     /// The keys that have changed.
     Changes {
         /// The log index up to which they are complete.
@@ -295,6 +304,7 @@ wire_format!(enum LinkResponse {
     8 => Identity { key },
     9 => Copied,
     30 => Read { slice, has_leader },
+    33 => ReadWithTtls { slice, ttls, has_leader },
     31 => Changes { applied, changed },
     32 => HasChanged { answers },
     40 => Supported { newest },

@@ -9,9 +9,10 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::transactions::HostError;
 use synod_keyspaces::transactions::groups::Trouble;
-use synod_keyspaces::{Group, GroupId, Pager, RangeQuery, Slice};
+use synod_keyspaces::{Group, GroupId, Pager, RangeQuery, Slice, Ttls};
 use synod_protocols::Time;
 use synod_protocols::commit::Found;
+use synod_replica::Versions;
 use synod_replica::model::ModelError;
 
 /// Maximum number of reads in progress at one other group, because each needs a link. Others wait their turn.
@@ -46,20 +47,21 @@ impl EventualRead {
         EventualRead { pager, deadline, paused_until: cx.now, asked: None, failures: 0 }
     }
 
-    pub(in crate::member) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Found, HostError>> {
-        loop {
-            let slice = match ready!(self.next_slice(cx)) {
+    pub(in crate::member) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Found, Ttls), HostError>> {
+        let found = loop {
+            let (slice, ttls) = match ready!(self.next_slice(cx)) {
                 Ok(slice) => slice,
-                Err(error) => return Poll::Ready(self.pager.skip_rest().ok_or(error)),
+                Err(error) => break self.pager.skip_rest().ok_or(error)?,
             };
             self.failures = 0;
-            if let Some(found) = self.pager.on_slice(slice) {
-                return Poll::Ready(Ok(found));
+            if let Some(found) = self.pager.on_slice(slice, ttls) {
+                break found;
             }
-        }
+        };
+        Poll::Ready(Ok((found, self.pager.take_ttls())))
     }
 
-    fn next_slice(&mut self, cx: &mut Context<'_>) -> Poll<Result<Slice, HostError>> {
+    fn next_slice(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Slice, Ttls), HostError>> {
         loop {
             if let Some(slice) = ready!(self.poll_response(cx))? {
                 return Poll::Ready(Ok(slice));
@@ -93,12 +95,16 @@ impl EventualRead {
     }
 
     /// Waits for the request in progress. Returns `None` if a new one is needed.
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Slice>, HostError>> {
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<(Slice, Ttls)>, HostError>> {
         let Some((rpc, owner, position)) = &self.asked else { return Poll::Ready(Ok(None)) };
         let response = ready!(rpc.poll(cx));
         leave_readers(cx);
         // A member without a leader may stay behind for ever, so the next read tries another one.
-        if !matches!(response, Ok(LinkResponse::Read { slice: Some(_), has_leader: true })) {
+        if !matches!(
+            response,
+            Ok(LinkResponse::Read { slice: Some(_), has_leader: true }
+                | LinkResponse::ReadWithTtls { has_leader: true, .. })
+        ) {
             cx.services.groups.readers.preferred.insert(owner.id, position + 1);
         }
 
@@ -107,7 +113,8 @@ impl EventualRead {
                 self.paused_until = cx.now + PAUSE;
                 Ok(None)
             }
-            Ok(LinkResponse::Read { slice, .. }) => Ok(slice),
+            Ok(LinkResponse::Read { slice: Some(slice), .. }) => Ok(Some((slice, Ttls::new()))),
+            Ok(LinkResponse::ReadWithTtls { slice, ttls, .. }) => Ok(Some((slice, ttls))),
             _ if self.failures >= 2 * owner.endpoints.len() => {
                 Err(HostError::GroupDown(owner.id, Trouble::Unreachable))
             }
@@ -141,11 +148,18 @@ pub(in crate::member) fn leave_readers(cx: &mut Context<'_>) {
 
 /// Serves the read of another group's member.
 pub(super) fn serve(cx: &mut Context<'_>, query: &RangeQuery) -> Poll<Result<LinkResponse, LinkError>> {
-    let slice = ready!(read_locally(cx, query)).map_err(|error| {
+    let read = ready!(read_locally(cx, query)).map_err(|error| {
         cx.on_state_error("a range", error);
         LinkError::Refused("the member cannot read its state")
     })?;
-    Poll::Ready(Ok(LinkResponse::Read { slice, has_leader: cx.conditions.leader.is_some() }))
+    let has_leader = cx.conditions.leader.is_some();
+    Poll::Ready(Ok(match read {
+        // No group is finalized before the members of all groups run the new release.
+        Some((slice, ttls)) if !ttls.is_empty() && cx.replica.version() >= Versions::SECOND => {
+            LinkResponse::ReadWithTtls { slice, ttls, has_leader }
+        }
+        read => LinkResponse::Read { slice: read.map(|(slice, _)| slice), has_leader },
+    }))
 }
 
 fn take_turn(cx: &mut Context<'_>, group: GroupId) -> Poll<()> {
@@ -164,7 +178,7 @@ fn take_turn(cx: &mut Context<'_>, group: GroupId) -> Poll<()> {
     }
 }
 
-fn read_locally(cx: &mut Context<'_>, query: &RangeQuery) -> Poll<Result<Option<Slice>, ModelError>> {
+fn read_locally(cx: &mut Context<'_>, query: &RangeQuery) -> Poll<Result<Option<(Slice, Ttls)>, ModelError>> {
     cx.without_waiting(|cx| {
         let state = cx.state().keyspaces();
         Ok(state.read_range(query, state.version())?.map(|visible| visible.found))

@@ -39,7 +39,7 @@ pub use layout::{
     Move, RANGES_MAX, Range, Span,
 };
 pub use layout::{Closing, Hold};
-pub use paging::{Pager, RangeQuery, Slice};
+pub use paging::{Pager, RangeQuery, Slice, Ttls};
 pub(crate) use parts::{Assembly, Parts, participant_in};
 pub use receipts::{Collection, ReceiptBatch};
 pub use recovery::{

@@ -19,7 +19,8 @@ use super::{GroupId, Layout, Membership};
 use crate::state::values::{Range, Start};
 use crate::state::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, Version, View, Visible};
 use bytes::Bytes;
-use synod_protocols::commit::{Footprint, Found, KeyOp};
+use std::time::Duration;
+use synod_protocols::commit::{Footprint, Found, Item, KeyOp};
 use synod_protocols::wire_format;
 use synod_replica::model::ModelError;
 
@@ -28,6 +29,7 @@ use synod_replica::model::ModelError;
 pub struct Pager {
     query: RangeQuery,
     pairs: Vec<(Bytes, Bytes)>,
+    ttls: Ttls,
     bytes: usize,
 }
 
@@ -57,6 +59,18 @@ pub struct Slice {
 
 wire_format!(struct Slice { pairs, next, revealed });
 
+/// The keys of a read that have a time to live. Cluster version 3 does not know this list, so it is sent
+/// beside its [`Slice`].
+pub type Ttls = Vec<(Bytes, Duration)>;
+
+impl Slice {
+    fn with_ttls(items: Vec<(Bytes, Item)>, next: Option<String>, revealed: Version) -> (Slice, Ttls) {
+        let ttls = items.iter().filter_map(|(key, item)| Some((key.clone(), item.ttl?))).collect();
+        let pairs = items.into_iter().map(|(key, item)| (key, item.value)).collect();
+        (Slice { pairs, next, revealed }, ttls)
+    }
+}
+
 impl Pager {
     /// Begins a scan, or else the read of the operation's key. As with one group, a scan asks for one pair
     /// more than the page has, to learn if another page follows.
@@ -69,7 +83,7 @@ impl Pager {
             }
             _ => RangeQuery { space, from: op.key().to_owned(), prefix: None, limit: 1 },
         };
-        Pager { query, pairs: Vec::new(), bytes: 0 }
+        Pager { query, pairs: Vec::new(), ttls: Ttls::new(), bytes: 0 }
     }
 
     /// Returns the next query.
@@ -83,7 +97,8 @@ impl Pager {
     }
 
     /// Handles the response to the query. Returns the result if no other range is needed.
-    pub fn on_slice(&mut self, Slice { pairs, next, .. }: Slice) -> Option<Found> {
+    pub fn on_slice(&mut self, Slice { pairs, next, .. }: Slice, ttls: Ttls) -> Option<Found> {
+        self.ttls.extend(ttls);
         self.bytes += pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         self.query.limit = self.query.limit.saturating_sub(pairs.len() as u64);
         self.pairs.extend(pairs);
@@ -97,6 +112,11 @@ impl Pager {
     /// Returns the result without the next range, if that would only show whether another page follows.
     pub fn skip_rest(&mut self) -> Option<Found> {
         (self.query.limit == 1 && !self.pairs.is_empty()).then(|| self.finish(true))
+    }
+
+    /// Returns the TTLs of the keys in the result.
+    pub fn take_ttls(&mut self) -> Ttls {
+        std::mem::take(&mut self.ttls)
     }
 
     fn finish(&mut self, more: bool) -> Found {
@@ -114,7 +134,11 @@ impl Keyspaces {
     ///
     /// # Errors
     /// Errors of the map.
-    pub fn read_range(&self, query: &RangeQuery, at: Version) -> Result<Option<Visible<Slice>>, ModelError> {
+    pub fn read_range(
+        &self,
+        query: &RangeQuery,
+        at: Version,
+    ) -> Result<Option<Visible<(Slice, Ttls)>>, ModelError> {
         let RangeQuery { space, ref from, ref prefix, limit } = *query;
         let Some(Membership { coordinator, own, layout }) = self.membership() else { return Ok(None) };
         let Some(range) = layout.range(space, from).filter(|it| it.group == *own) else { return Ok(None) };
@@ -126,11 +150,11 @@ impl Keyspaces {
         let Some(prefix) = prefix else {
             let Visible { found, in_doubt } =
                 self.visible_value((*coordinator, at), space, from.as_bytes())?;
-            let pairs = found.into_iter().map(|value| (from.clone().into(), value)).collect();
+            let items = found.into_iter().map(|item| (from.clone().into(), item)).collect();
             let past = Version(at.0.saturating_sub(2 * layout.clock_error_us + 1));
             let revealed =
                 if is_stored(past) && self.is_unchanged_after(space, from, past)? { past } else { at };
-            return Ok(Some(Visible { found: Slice { pairs, next: None, revealed }, in_doubt }));
+            return Ok(Some(Visible { found: Slice::with_ttls(items, None, revealed), in_doubt }));
         };
 
         let after = predecessor(from);
@@ -142,7 +166,7 @@ impl Keyspaces {
             Range { prefix: start.prefix, after: start.after, last: last.as_deref().or(start.last) };
         let in_doubt = self.prepared.in_doubt((*coordinator, at), space, covered);
         let next = range.span.end.clone().filter(|next| next.starts_with(prefix.as_str()));
-        Ok(Some(Visible { found: Slice { pairs: page.into_values(), next, revealed: at }, in_doubt }))
+        Ok(Some(Visible { found: Slice::with_ttls(page.pairs, next, at), in_doubt }))
     }
 
     fn is_unchanged_after(&self, space: KeyspaceId, key: &str, past: Version) -> Result<bool, ModelError> {

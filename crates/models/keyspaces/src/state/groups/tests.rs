@@ -281,8 +281,8 @@ fn a_page_asks_only_the_owners_of_its_keys() {
             let GroupId(owner) = pager.owner(&groups[0].membership().unwrap().layout);
             asked.push(owner);
             let state = &groups[owner as usize - 1];
-            let slice = state.read_range(pager.query(), state.version()).unwrap().unwrap().found;
-            if let Some(commit::Found::Pairs { pairs, .. }) = pager.on_slice(slice) {
+            let (slice, ttls) = state.read_range(pager.query(), state.version()).unwrap().unwrap().found;
+            if let Some(commit::Found::Pairs { pairs, .. }) = pager.on_slice(slice, ttls) {
                 return (Vec::from_iter(pairs.into_iter().map(|(key, _)| key)).join(" "), asked);
             }
         }
@@ -302,7 +302,7 @@ fn only_the_read_of_a_recently_changed_key_reveals_its_own_version() {
     state.execute_work(&vec![(BANK, vec![put])], Once::Untracked).unwrap();
     let revealed = |key: &str| {
         let pager = Pager::new(BANK, &KeyOp::Get { key: key.into() });
-        state.read_range(pager.query(), state.version()).unwrap().unwrap().found.revealed
+        state.read_range(pager.query(), state.version()).unwrap().unwrap().found.0.revealed
     };
     assert!(revealed("a") < state.version());
     assert_eq!(revealed("b"), state.version());

@@ -40,7 +40,7 @@ fn list(machine: &Keyspaces, at: Version, prefix: &str, page: usize) -> Vec<(Byt
         let read = machine.visible_values((NodeId(9), at), BANK, (prefix.as_bytes(), &after), page);
         let found = read.expect("a map in memory does not fail").found;
         let is_last = found.len() < page;
-        all.extend(found);
+        all.extend(found.into_iter().map(|(key, item)| (key, item.value)));
         if is_last {
             return all;
         }
@@ -77,7 +77,11 @@ fn every_version_is_read_as_it_was_by_key_and_in_pages_of_any_size() {
     for (at, values) in versions {
         for key in KEYS {
             let read = machine.visible_value((NodeId(9), at), BANK, key.as_bytes()).expect("readable");
-            assert_eq!(read.found.as_ref(), values.get(key.as_bytes()), "{key:?} at {at}");
+            assert_eq!(
+                read.found.map(|item| item.value).as_ref(),
+                values.get(key.as_bytes()),
+                "{key:?} at {at}"
+            );
         }
         for (prefix, page) in [("", 1), ("", 3), ("", 99), ("a", 2), ("a\0", 1), ("ab", 2)] {
             let wanted = values.clone().into_iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));

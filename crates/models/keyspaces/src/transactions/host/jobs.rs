@@ -503,6 +503,7 @@ impl TransactionHost {
             version: (route != Route::TwoPhase || context.state.membership().is_some() && version.0 > 0)
                 .then_some(version),
             answers: answers.collect(),
+            ttls: Vec::new(),
             unacknowledged: Vec::new(),
             index: context.applied,
         }

@@ -7,9 +7,9 @@
 //! log, and may come from a replaced leader.
 
 use super::{Context, Held, RETRY, TransactionHost};
-use crate::state::{Pager, Parts, Slice, Visible, participant_in};
+use crate::state::{Pager, Parts, Slice, Ttls, Visible, participant_in};
 use crate::transactions::groups::{Message, ReadPart, RequestId};
-use crate::transactions::interface::{HostError, Proposer, Response};
+use crate::transactions::interface::{Ended, HostError, Proposer, Response};
 use crate::transactions::queue::{Gathering, Job, Owner, Recipient};
 use crate::transactions::{Trial, TrialError, TrialId, TrialRequest};
 use crate::{GroupCommand, GroupId, KeyspaceId, Keyspaces, Membership, Outcome, Route, Version};
@@ -118,8 +118,10 @@ impl TransactionHost {
         };
         match result {
             Ok(mut answers) if gathering.pager.is_some() => {
-                return match answers.pop().map(|(_, slice)| Slice::from_bytes(slice)) {
-                    Some(Ok(slice)) => self.on_slice(id, job, slice, context),
+                let slice = answers.pop().map(|(_, slice)| Slice::from_bytes(slice));
+                let ttls = answers.pop().map_or(Ok(Ttls::new()), |(_, ttls)| Ttls::from_bytes(ttls));
+                return match (slice, ttls) {
+                    (Some(Ok(slice)), Ok(ttls)) => self.on_slice(id, job, slice, ttls, context),
                     _ => self.fail(job, HostError::GroupUnavailable(from), context),
                 };
             }
@@ -154,12 +156,12 @@ impl TransactionHost {
     }
 
     /// Answers a plain read, or continues it in the next range.
-    fn on_slice(&mut self, id: Ticket, mut job: Job, slice: Slice, context: &mut Context<'_>) {
+    fn on_slice(&mut self, id: Ticket, mut job: Job, slice: Slice, ttls: Ttls, context: &mut Context<'_>) {
         let Some(Gathering { at, pager: Some(pager), .. }) = &mut job.routing.gathering else {
             unreachable!("only a plain read gets slices")
         };
         let revealed = slice.revealed;
-        let found = pager.on_slice(slice).or_else(|| {
+        let found = pager.on_slice(slice, ttls).or_else(|| {
             let next = pager.owner(&context.state.membership()?.layout);
             self.groups.leading.health.is_stalled(next).then(|| pager.skip_rest())?
         });
@@ -175,7 +177,8 @@ impl TransactionHost {
             unreachable!("a read is never forwarded")
         };
         let result = Ok(vec![(job.work.keys[0].0, vec![found].to_bytes())]);
-        let response = Response::Ended(self.ended(snapshot(*at, result), job.timeout, context));
+        let ended = self.ended(snapshot(*at, result), job.timeout, context);
+        let response = Response::Ended(Ended { ttls: pager.take_ttls(), ..ended });
         self.after_commit_wait(revealed, Held::Reply(ticket, response, HostError::NotLeader), context);
     }
 }
@@ -300,8 +303,11 @@ fn read_part(
     let participant = NodeId(query.space.0);
     let refused = |why| snapshot(part.at, Err(AbortReason::No { participant, why }));
     Ok(match state.read_range(query, part.at)? {
-        Some(Visible { found, in_doubt: None }) => {
-            (snapshot(part.at, Ok(vec![(participant, found.to_bytes())])), None)
+        Some(Visible { found: (slice, ttls), in_doubt: None }) => {
+            // The first release reads only the last answer.
+            let ttls = (!ttls.is_empty()).then(|| ttls.to_bytes());
+            let answers = ttls.into_iter().chain([slice.to_bytes()]).map(|answer| (participant, answer));
+            (snapshot(part.at, Ok(answers.collect())), None)
         }
         Some(Visible { in_doubt: Some(holder), .. }) => (
             refused(Refusal::Locked { name: "a key of the page".into(), holder }),

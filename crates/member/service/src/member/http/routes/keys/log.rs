@@ -7,15 +7,16 @@ use crate::member::groups::EventualRead;
 use crate::member::http::error::behind;
 use crate::member::session::{catch_up, ensure_seal, seal};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar, Written};
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Session, to_text};
 use synod_keyspaces::transactions::{Abort, Branch, HostError, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
-use synod_keyspaces::{Keyspace, Limit, Model, Pager, Version};
+use synod_keyspaces::{Keyspace, Limit, Model, Pager, Ttls, Version};
 use synod_protocols::Wire;
-use synod_protocols::commit::{Found, KeyOp, Refusal};
+use synod_protocols::commit::{Found, Item, KeyOp, Refusal};
 use synod_protocols::log::Index;
 
 /// Memory that a page from several groups reserves, in bytes. Most pages are much smaller than their limit.
@@ -23,7 +24,7 @@ const RANGES_PAGE_BYTES: usize = synod_keyspaces::LIST_BYTES_MAX / 4;
 
 /// The keys that a read has found.
 struct Snapshot {
-    pairs: Vec<(Bytes, Bytes)>,
+    pairs: Vec<(Bytes, Item)>,
     /// True if a page was ended without knowing that it is the last one.
     may_continue: bool,
     version: Version,
@@ -33,14 +34,19 @@ struct Snapshot {
 
 impl Snapshot {
     /// Converts the result of a scan, or of the read of `key`.
-    fn new(key: Bytes, found: Found, version: Version, token: Option<String>) -> Snapshot {
+    fn new(key: Bytes, (found, ttls): (Found, Ttls), version: Version, token: Option<String>) -> Snapshot {
         let may_continue = matches!(found, Found::Pairs { more: true, .. });
         let pairs = match found {
             Found::Value { value } => vec![(key, value)],
             Found::Pairs { pairs, .. } => pairs.into_iter().map(|(key, value)| (key.into(), value)).collect(),
             Found::Missing => Vec::new(),
         };
-        Snapshot { pairs, may_continue, version, token }
+        let ttls = BTreeMap::from_iter(ttls);
+        let with_ttl = |(key, value): (Bytes, Bytes)| {
+            let ttl = ttls.get(&key).copied();
+            (key, Item { value, ttl })
+        };
+        Snapshot { pairs: pairs.into_iter().map(with_ttl).collect(), may_continue, version, token }
     }
 }
 
@@ -51,7 +57,7 @@ pub(super) fn read(cx: &mut Context<'_, '_>, target: Target, key: Bytes) -> Hand
     read_keys(cx, target, Keys::One(key.clone()), at)?.map(
         move |cx, Snapshot { mut pairs, version, token, .. }| {
             Ok(KeyRead {
-                entry: entry(key, pairs.pop().map(|(_, value)| value)),
+                entry: entry(key, pairs.pop().map(|(_, item)| item)),
                 consistency: in_api(level),
                 version: public_version(level, version),
                 session: continue_session(cx, token),
@@ -67,11 +73,11 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
     let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1 };
     read_keys(cx, target, page, at)?.map(move |cx, Snapshot { mut pairs, may_continue, version, token }| {
         // A group omits keys only after the pair that exceeds the size of a page, so this leaves no gaps.
-        let more = list.truncate(&mut pairs, |(key, value)| key.len() + value.len()) || may_continue;
+        let more = list.truncate(&mut pairs, |(key, item)| key.len() + item.value.len()) || may_continue;
         Ok(KeyPage {
             more,
             next: pairs.last().filter(|_| more).map(|(last, _)| to_text(&(version, last.clone()).to_bytes())),
-            keys: pairs.into_iter().map(|(key, value)| entry(key, Some(value))).collect(),
+            keys: pairs.into_iter().map(|(key, item)| entry(key, Some(item))).collect(),
             consistency: in_api(level),
             version: public_version(level, version),
             session: continue_session(cx, token),
@@ -82,8 +88,9 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
 /// Writes keys on the leader, in a transaction. It takes one log entry.
 pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyWrite>) -> Handled<Written> {
     let written = writes.len();
-    let put = |KeyWrite { key, change, condition, ttl }| match change {
-        Change::Put(value) => Ok(Put { key, value, ttl, condition }),
+    let has_version = writes.iter().any(|write| write.unchanged_since.is_some());
+    let put = |KeyWrite { key, change, condition, unchanged_since, ttl }| match change {
+        Change::Put(value) => Ok(Put { key, value, ttl, condition, unchanged_since }),
         _ => Err(only_registers(space)),
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
@@ -93,7 +100,7 @@ pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyW
     cx.require_fresh_state()?;
 
     open_session(cx, space.clone(), space.model)?
-        .then(move |cx, session| run(cx, transaction, session, written))
+        .then(move |cx, session| run(cx, transaction, session, written, has_version))
 }
 
 fn run(
@@ -101,6 +108,7 @@ fn run(
     transaction: Transaction,
     session: Option<Session>,
     written: usize,
+    has_version: bool,
 ) -> Handled<Written> {
     cx.coordinate(requests::run(transaction)).map(move |cx, response| {
         let ended = match response {
@@ -108,7 +116,7 @@ fn run(
             response => response?,
         };
         if let Some(abort) = &ended.abort {
-            return Err(aborted(abort).into());
+            return Err(aborted(abort, has_version).into());
         }
         let version = Some(ended.version.unwrap_or_default().to_string());
         Ok(Written {
@@ -163,7 +171,7 @@ fn read_locally(
                 Progress::Wait { index, until, .. } => _ = ready!(catch_up(cx, index, until)),
                 Progress::Done { pairs, index, version } => {
                     // Without room, the pairs are dropped, and read again later.
-                    bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+                    bytes = pairs.iter().map(|(key, item)| key.len() + item.value.len()).sum();
                     ready!(cx.hold_response(bytes));
                     return Poll::Ready(Ok(Snapshot {
                         pairs,
@@ -213,7 +221,7 @@ fn read_ranges(
             return Err(range_failure(abort, at).into());
         }
         let found = ended.answers.into_iter().flat_map(|(_, found)| found).next().unwrap_or(Found::Missing);
-        Ok(Snapshot::new(key, found, ended.version.unwrap_or_default(), token(cx)))
+        Ok(Snapshot::new(key, (found, ended.ttls), ended.version.unwrap_or_default(), token(cx)))
     })
 }
 
@@ -243,8 +251,13 @@ fn open_session(cx: &Context<'_, '_>, space: Keyspace, level: Model) -> Handled<
     }))
 }
 
-fn entry(key: Bytes, value: Option<Bytes>) -> Entry {
-    Entry { key: key.into(), value: Some(value.map(|value| Scalar::Text(value.into()))), ..Entry::default() }
+fn entry(key: Bytes, item: Option<Item>) -> Entry {
+    Entry {
+        key: key.into(),
+        ttl_ms: item.as_ref().and_then(|item| item.ttl).map(millis),
+        value: Some(item.map(|item| Scalar::Text(item.value.into()))),
+        ..Entry::default()
+    }
 }
 
 /// An eventual read has no version, because it does not wait for transactions in doubt. These may still
@@ -293,8 +306,8 @@ fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
     ApiError::new(status, code, error.to_string())
 }
 
-/// Creates the error for an aborted write.
-fn aborted(abort: &Abort) -> ApiError {
+/// Creates the error for an aborted write. `has_version` is true if it has a condition on a version.
+fn aborted(abort: &Abort, has_version: bool) -> ApiError {
     let conflict = StatusCode::CONFLICT;
     let why = &abort.why;
     match abort.refusal() {
@@ -305,6 +318,17 @@ fn aborted(abort: &Abort) -> ApiError {
             );
             ApiError::new(conflict, ErrorCode::Precondition, why)
         }
+        Some(Refusal::Changed { name }) => {
+            let key = name.escape_debug();
+            let why =
+                format!("`{key}` has changed since that version, so nothing was written: read it again");
+            ApiError::new(conflict, ErrorCode::Precondition, why)
+        }
+        Some(Refusal::TooOld) if has_version => ApiError::new(
+            StatusCode::GONE,
+            ErrorCode::TooOld,
+            format!("nothing was written ({why}): read the key again"),
+        ),
         Some(Refusal::TooMuch) => {
             ApiError::new(conflict, ErrorCode::Refused, format!("nothing was written: {why}"))
                 .at(Limit::Fixed.name())

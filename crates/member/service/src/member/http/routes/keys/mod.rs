@@ -92,7 +92,8 @@ routes!(
     /// Write a key
     ///
     /// The value null deletes the key. With `if`, the key is written only if it has the given value, or does
-    /// not exist if that is null. Several elements of a set are separate updates.
+    /// not exist if that is null. `unchanged-since` is a condition that does not repeat a large value.
+    /// Several elements of a set are separate updates.
     #[route(
         "PUT /v1/keyspaces/{keyspace}/keys/{key}",
         Access::Write(Scope::Keyspace),
@@ -261,8 +262,7 @@ impl List {
 /// Executes writes if the user may make all of them.
 fn apply(cx: &mut Context<'_, '_>, target: Target, writes: Vec<KeyWrite>) -> Handled<Written> {
     for write in &writes {
-        let needed =
-            if write.condition.is_some() { PermissionType::Readwrite } else { PermissionType::Write };
+        let needed = if write.is_conditional() { PermissionType::Readwrite } else { PermissionType::Write };
         cx.permit_keys(&target.space.name, Keys::One(&write.key), needed)?;
     }
     cx.require_space(writes.iter().map(KeyWrite::growth).sum())?;

@@ -88,7 +88,7 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
 }
 
 pub(super) fn write(cx: &mut Context<'_, '_>, target: Target, writes: &[KeyWrite]) -> Handled<Written> {
-    if writes.iter().any(|write| write.condition.is_some()) {
+    if writes.iter().any(KeyWrite::is_conditional) {
         let Keyspace { name, model, .. } = target.space;
         let why = format!(
             "the keyspace `{name}` is {model}, so no member knows the current value for \"if\": use a \

@@ -7,8 +7,8 @@ use std::time::Duration;
 use synod_api::Text;
 use synod_api::keyspaces::Write;
 use synod_etcd::Limit;
-use synod_keyspaces::session;
 use synod_keyspaces::transactions::ops;
+use synod_keyspaces::{Version, session};
 use synod_protocols::Wire;
 use synod_protocols::weak::{Dot, Kind};
 
@@ -23,6 +23,8 @@ pub struct KeyWrite {
     pub change: Change,
     /// The expected value, or `Some(None)` if the key must not exist. Only for keyspaces on the log.
     pub condition: Option<Option<Bytes>>,
+    /// Version after which the key must not have been written. Only for keyspaces on the log.
+    pub unchanged_since: Option<Version>,
     /// Time to live of a register's new value. Only for keyspaces on the log.
     pub ttl: Option<Duration>,
 }
@@ -62,6 +64,24 @@ impl Change {
 }
 
 impl KeyWrite {
+    fn new(key: Bytes, change: Change, write: &Write) -> Result<KeyWrite, ApiError> {
+        let unchanged_since = write.unchanged_since.as_deref().map(str::parse).transpose().map_err(|_| {
+            ApiError::malformed("`unchanged-since` is invalid: send the field `version` of an earlier read")
+        })?;
+        Ok(KeyWrite {
+            key,
+            change,
+            condition: write.condition.as_ref().map(|condition| condition.value.as_ref().map(bytes)),
+            unchanged_since: unchanged_since.map(Version),
+            ttl: ttl(write)?,
+        })
+    }
+
+    /// True if the write depends on the key's old state, and so reveals something about it.
+    pub(super) fn is_conditional(&self) -> bool {
+        self.condition.is_some() || self.unchanged_since.is_some()
+    }
+
     /// Returns what it adds to the state. A key with a TTL must be renewable without space, like a lease.
     pub(super) fn growth(&self) -> Growth {
         match &self.change {
@@ -77,7 +97,7 @@ pub(super) fn of_put(cx: &Context<'_, '_>, key: Bytes, body: &Write) -> Result<K
     if body.key.is_some() {
         return Err(ApiError::malformed("the path already contains the key: omit it in the body"));
     }
-    let write = KeyWrite { key, change: change(body)?, condition: condition(body), ttl: ttl(body)? };
+    let write = KeyWrite::new(key, change(body)?, body)?;
     check_size(cx, std::slice::from_ref(&write))?;
     Ok(write)
 }
@@ -92,7 +112,7 @@ pub(super) fn of_delete(context: Option<&str>, key: Bytes, kind: Kind) -> Result
             return Err(bad_request(ErrorCode::KindNotHere, why));
         }
     };
-    Ok(KeyWrite { key, change, condition: None, ttl: None })
+    Ok(KeyWrite { key, change, condition: None, unchanged_since: None, ttl: None })
 }
 
 /// Validates the writes of a batch.
@@ -112,7 +132,7 @@ pub(super) fn of_batch(cx: &Context<'_, '_>, batch: &[Write]) -> Result<Vec<KeyW
                        requests";
             return Err(bad_request(ErrorCode::Elements, why));
         }
-        writes.push(KeyWrite { key, change, condition: condition(write), ttl: ttl(write)? });
+        writes.push(KeyWrite::new(key, change, write)?);
     }
     check_size(cx, &writes)?;
     Ok(writes)
@@ -154,10 +174,6 @@ fn change(write: &Write) -> Result<Change, ApiError> {
             Ok(Change::Set { insert, remove })
         }
     }
-}
-
-fn condition(write: &Write) -> Option<Option<Bytes>> {
-    write.condition.as_ref().map(|condition| condition.value.as_ref().map(bytes))
 }
 
 fn ttl(write: &Write) -> Result<Option<Duration>, ApiError> {
