@@ -427,6 +427,22 @@ class Keyspaces(Case):
             self.assertEqual(list(dict(space.scan())), keys[1:])
             self.assertRaises(synod.Refused, space.get, "")
 
+    def test_only_the_size_of_a_value_counts_for_its_limit(self):
+        for unit in ("я", "😀", "\0", '"'):
+            value = unit.encode() * (1_500_000 // len(unit.encode()))
+            self.db.put("large", value)
+            self.assertTrue(self.db.get("large") == value, unit)
+
+    def test_any_key_is_the_name_of_a_lock(self):
+        for name in ("seat/Zürich 12", "a%20b", "two\nlines", "я" * 2048):
+            with self.db.lock(name, value=name) as lock:
+                self.assertEqual([holder.value.decode() for holder in self.db.lock_holders(name)], [name])
+                self.assertTrue(self.db.check_sequencer(lock.sequencer))
+                self.db.transact(lambda tx, name=name: tx.put(name, 1), sequencer=lock.sequencer)
+            self.assertFalse(self.db.check_sequencer(lock.sequencer))
+        for name in ("a\0b", "\udcff"):
+            self.assertRaises(synod.Refused, self.db.lock_holders, name)
+
     def test_sets_and_siblings_merge(self):
         space = self.db.create_keyspace("types", "causal")
         nothing = space.siblings("key")

@@ -64,6 +64,7 @@ class Keys:
     """The operations that a client and a keyspace have in common."""
 
     get = blocking(AsyncKeys.get)
+    ttl = blocking(AsyncKeys.ttl)
     put = blocking(AsyncKeys.put)
     delete = blocking(AsyncKeys.delete)
     compare_and_set = blocking(AsyncKeys.compare_and_set)

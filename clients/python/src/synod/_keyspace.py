@@ -20,6 +20,11 @@ class AsyncKeys:
         value: bytes | None = decode((await self._session().read(key))["value"])
         return value
 
+    async def ttl(self, key: str) -> float | None:
+        """Returns the TTL in seconds that the last write of a key has set, or None if it has none."""
+        ttl_ms: int | None = (await self._session().read(key)).get("ttl-ms")
+        return None if ttl_ms is None else ttl_ms / 1000
+
     async def put(self, key: str, value: Value, *, ttl: float | None = None) -> None:
         """Sets the value of a key. A string is stored as UTF-8, and an integer as decimal digits.
 

@@ -4,6 +4,8 @@ Values are bytes. Keys are strings, which keep bytes that are not UTF-8 as surro
 """
 
 import base64
+import contextlib
+import json
 import math
 import urllib.parse
 from collections.abc import Mapping
@@ -11,6 +13,9 @@ from typing import overload
 
 Value = str | bytes | int
 Encoded = str | dict[str, str]
+
+# Size up to which all UTF-8 is sent as a string, in bytes. It covers every key.
+PLAIN_BYTES_MAX = 4096
 
 
 def to_bytes(value: Value) -> bytes:
@@ -24,11 +29,13 @@ def to_bytes(value: Value) -> bytes:
 
 
 def encode(value: Value) -> Encoded:
+    """Uses base64 for binary data, and if escapes of control characters could make the request too large."""
     data = to_bytes(value)
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return {"base64": base64.b64encode(data).decode()}
+    with contextlib.suppress(UnicodeDecodeError):
+        text = data.decode()
+        if len(data) <= PLAIN_BYTES_MAX or len(json.dumps(text, ensure_ascii=False)) - len(text) <= len(data):
+            return text
+    return {"base64": base64.b64encode(data).decode()}
 
 
 @overload
@@ -71,9 +78,9 @@ def segment(name: str) -> str:
 
 
 def milliseconds(seconds: float | None) -> int | None:
-    """Rounds up, so that nothing expires early."""
+    """Rounds up, so that nothing expires early, but ignores the error of floats such as 1.1."""
     if seconds is None:
         return None
     if not 0 <= seconds < math.inf:
         raise ValueError(f"The duration {seconds} is invalid. Use a positive number of seconds.")
-    return math.ceil(seconds * 1000)
+    return math.ceil(round(seconds * 1000, 3) or seconds)

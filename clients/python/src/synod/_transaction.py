@@ -49,7 +49,7 @@ class AsyncTransaction:
     def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> Coroutine[Any, Any, dict[str, bytes]]:
-        """Returns the keys with a prefix in order: those `after` a key, and at most `limit`.
+        """Returns a dictionary of the keys with a prefix in order: those `after` a key, and at most `limit`.
 
         Any change among them is a conflict, even a new key. Keys beyond the limit do not matter.
         """

@@ -206,7 +206,9 @@ class Transport:
         body = request.body
         if body is not None and request.sends_timeout:
             body = {**body, "timeout-ms": math.ceil(max(0.001, min(left - margin(left), TIMEOUT_MAX)) * 1000)}
-        content = b"" if body is None else json.dumps(body, allow_nan=False).encode()
+        # Escapes would triple the size of text that is not ASCII. Only lone surrogates need them.
+        text = "" if body is None else json.dumps(body, allow_nan=False, ensure_ascii=False)
+        content = text.encode(errors="backslashreplace")
 
         headers = self._headers | {"Host": endpoint.netloc, "Content-Length": str(len(content))}
         for name, value in request.headers.items():
