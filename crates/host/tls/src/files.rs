@@ -5,7 +5,6 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::fs::File;
-use std::io::{self, Read};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -13,21 +12,14 @@ use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, TbsCertificate};
 
-/// Maximum size of a file, in bytes. Larger ones are refused.
-const FILE_BYTES_MAX: u64 = 16 << 20;
-
-/// Reads a whole file.
+/// Reads a whole file. Secrets and revocation lists may be binary, so a file that is not text stays as it is.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let cannot = |error: io::Error| TlsError(format!("cannot read {}: {error}", path.display()));
-    let mut bytes = Vec::new();
-    File::open(path).map_err(cannot)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(cannot)?;
-    match bytes.len() as u64 > FILE_BYTES_MAX {
-        true => Err(TlsError(format!(
-            "{} has more than {FILE_BYTES_MAX} bytes: it is the wrong file",
-            path.display()
-        ))),
-        false => Ok(bytes),
-    }
+    let bytes =
+        File::open(path).and_then(|file| synod_text_file::read_bytes(file, synod_text_file::BYTES_MAX));
+    let bytes = bytes.map_err(|error| TlsError(format!("cannot read {}: {error}", path.display())))?;
+    // Random bytes can begin like UTF-16, but then hardly any character is ASCII.
+    let is_text = |text: &String| 2 * text.bytes().filter(u8::is_ascii).count() >= text.chars().count();
+    Ok(synod_text_file::decode(&bytes).ok().filter(is_text).map_or(bytes, String::into_bytes))
 }
 
 /// Reads a certificate with its intermediate certificates, or a list of authorities.
@@ -109,7 +101,7 @@ pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
 /// Reads revocation lists: any number in PEM format, or one in DER format.
 pub(crate) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
-    if !bytes.starts_with(b"-----BEGIN") {
+    if !str::from_utf8(&bytes).is_ok_and(|text| text.contains("-----BEGIN")) {
         return Ok(vec![bytes.into()]);
     }
     let found: Result<Vec<CertificateRevocationListDer<'static>>, pem::Error> =

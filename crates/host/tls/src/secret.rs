@@ -42,7 +42,7 @@ const PKCS8_PREFIX: [u8; 16] =
 /// The same for a public key.
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// Reads a secret from a file. White space at its ends is ignored.
+/// Reads a secret from a file. A byte-order mark, and white space at its ends, are ignored.
 ///
 /// # Errors
 /// The file cannot be read, or the secret is too short.

@@ -53,6 +53,8 @@ impl FromStr for Script {
                 text.len()
             )));
         }
+        // The page passes on pasted and dropped text with the line ends that it has.
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut script = Script::default();
         let joining = text.lines().filter_map(joins).max().unwrap_or(0);
         let mut seen = Vec::new();

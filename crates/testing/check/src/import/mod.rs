@@ -106,6 +106,9 @@ fn needs_conversion(start: &[u8]) -> Option<&'static str> {
         _ if is_array_of_lines(start) => Some(
             "this is a JSON array, but a history has one object on each line; convert it with `jq -c '.[]'`",
         ),
+        _ if !start.contains(&b'\n') && start.trim_ascii().contains(&b'\r') => {
+            Some("its lines end with CR alone; convert them to LF, for instance with `tr '\\r' '\\n'`")
+        }
         _ => None,
     }
 }

@@ -98,6 +98,7 @@ fn content_that_is_not_utf_8_text_is_named() {
     for (bytes, expected) in [
         (wide(&format!("\u{feff}{OURS}")), "UTF-16"),
         (wide(LOG), "UTF-16"),
+        (OURS.replace('\n', "\r").into_bytes(), "CR alone"),
         (OURS.encode_utf16().flat_map(u16::to_be_bytes).collect(), "UTF-16"),
         (vec![0x1f, 0x8b, 8, 0, 0], "gzip"),
         (vec![0x28, 0xb5, 0x2f, 0xfd, 0], "zstd"),
