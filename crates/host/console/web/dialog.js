@@ -20,6 +20,16 @@ import { button, commandBox, field, form, muted, notice, prose, row, toast, valu
  * @property {string} [done] message after a success
  */
 
+/** Ends when the user's login does. */
+let login = new AbortController();
+
+/** Removes all dialogs for good, because they show what only that login may see. */
+export function discardDialogs() {
+  login.abort();
+  login = new AbortController();
+  for (const dialog of document.querySelectorAll('dialog')) dialog.remove();
+}
+
 /** A button that opens the dialog. @param {string} text @param {() => Action} action */
 export const actionButton = (text, action, attributes = {}) => button(text, () => ask(action()), attributes);
 
@@ -35,6 +45,7 @@ export function ask({
   run,
   done = 'Done.',
 }) {
+  const { signal } = login;
   const [equivalent, failure] = [h('div'), h('div', { role: 'alert' })];
   const head = h('h2', { id: 'dialog-title' }, title);
   const submit = h('button', { class: isDestructive ? 'danger' : 'primary', type: 'submit' }, verb);
@@ -70,7 +81,7 @@ export function ask({
   }
 
   function show() {
-    if (dialog.open) return;
+    if (dialog.open || signal.aborted) return;
     document.body.append(dialog);
     dialog.showModal();
   }

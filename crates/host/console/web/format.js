@@ -29,6 +29,24 @@ export function duration(ms) {
   return `${short(Math.max(0, ms) / length)}\u00a0${unit}`;
 }
 
+/** @type {Record<string, number>} */
+const EXACT_UNITS = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
+
+/** Returns a time without rounding, as the command line takes it. @param {number} ms */
+export function exactDuration(ms) {
+  const unit = Object.keys(EXACT_UNITS).find((unit) => ms % EXACT_UNITS[unit] === 0) ?? 'ms';
+  return ms / EXACT_UNITS[unit] + unit;
+}
+
+/** Reverses `exactDuration`. @param {string} text */
+export function parseDuration(text) {
+  const [, amount, unit] = /^\s*(\d*\.?\d+)\s*(ms|s|m|h)\s*$/.exec(text) ?? [];
+  const ms = Math.round(Number(amount) * EXACT_UNITS[unit]);
+  if (!ms)
+    throw new Error(`“${text}” is not a time. Enter a number and a unit, such as 500ms, 30s, 5m or 2h.`);
+  return ms;
+}
+
 /** Returns a local time, with its date unless that is today. @param {number} ms since 1970 */
 export function time(ms) {
   // This locale writes ISO 8601.

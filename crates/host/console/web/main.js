@@ -1,6 +1,7 @@
 /** The frame of the console: login, navigation, and the polling of the cluster and the open view. */
 
 import { Referral, cancelReads, forgetLogin, get, hasLogin, logIn, logOut } from './api.js';
+import { discardDialogs } from './dialog.js';
 import { byId, h, s, update } from './dom.js';
 import { time } from './format.js';
 import { healthOf } from './health.js';
@@ -230,6 +231,7 @@ function disconnected(error) {
 
 function drawLogin() {
   if (open) close();
+  discardDialogs();
   const submit = async (/** @type {Record<string, string>} */ { user, password }) => {
     login.failure = await logIn(user, password).then(
       () => '',

@@ -20,9 +20,12 @@ export const state = {
   refresh: () => {},
 };
 
-/** Returns the address of a view. @param {string} view @param {Record<string, any>} [parameters] */
+/**
+ * Returns the address of a view. Empty parameters are left out, except for the `space` of etcd's keys.
+ * @param {string} view @param {Record<string, any>} [parameters]
+ */
 export function address(view, parameters = {}) {
-  const given = Object.entries(parameters).filter(([, value]) => value);
+  const given = Object.entries(parameters).filter(([name, value]) => value || name === 'space');
   return `#${view}${given.length ? '?' : ''}${new URLSearchParams(given)}`.replaceAll('%2F', '/');
 }
 

@@ -13,6 +13,8 @@ export const consul = {
   example: 'consul kv put greeting hello',
   kinds: ['register'],
 
+  count: async () => ({ keys: (await entriesOf('', { keys: true })).length }),
+
   // Consul's API has no pages, so each request returns the whole folder.
   async list(prefix, after) {
     const names = await entriesOf(prefix, { keys: true, separator: '/' });

@@ -2,6 +2,7 @@
 
 import { decoded, hex, label, utf8 } from '../bytes.js';
 import { cli } from '../dialog.js';
+import { exactDuration, parseDuration } from '../format.js';
 import { address } from '../state.js';
 import { formatsOf } from './value.js';
 
@@ -38,6 +39,18 @@ function valueFields(bytes, name = 'Value') {
   ];
 }
 
+/** @param {Source} source @param {number} [ttlMs] @returns {import('../widgets.js').Field[]} */
+function ttlFields({ hasTtls }, ttlMs) {
+  const label = 'Time to live from now, such as 30s. Without one, the key stays';
+  return hasTtls ? [{ name: 'ttl', label, value: ttlMs ? exactDuration(ttlMs) : '' }] : [];
+}
+
+/** @param {Record<string, string>} values @returns {import('./source.js').WriteOptions} */
+const optionsOf = ({ operation, ttl }) => ({
+  removes: operation === 'remove',
+  ttlMs: ttl?.trim() ? parseDuration(ttl) : undefined,
+});
+
 /** @param {Record<string, string>} values */
 function entered({ value, encoding }) {
   if (encoding === 'text') return utf8(value.replaceAll('\r\n', '\n'));
@@ -57,19 +70,25 @@ export const creation = (source, prefix) => ({
     { name: 'key', label: 'Key', value: decoded(prefix) ?? '', required: true },
     ...(source.kinds.length > 1 ? [{ name: 'kind', label: 'Kind', choices: source.kinds }] : []),
     ...valueFields(''),
+    ...ttlFields(source),
   ],
   async run(values) {
     const [key, kind] = [utf8(values.key), values.kind];
     await source.write?.(
       { key, kind: kind ?? 'register', values: [], stamp: '', title: '', raw: null },
       entered(values),
+      optionsOf(values),
     );
     location.hash = address('keys', { space: source.name, key, kind });
   },
 });
 
-/** @param {Source} source @param {Version} version @param {string} [value] @returns {Action} */
-export function edit(source, version, value = version.values[0] ?? '') {
+/**
+ * The dialog begins with the value and the time to live of `shown`, which is older for a restore.
+ * @param {Source} source @param {Version} version @param {Version} [shown] @returns {Action}
+ */
+export function edit(source, version, shown = version) {
+  const value = shown.values[0] ?? '';
   const operand = { counter: 'Number to add', set: 'Element' }[version.kind];
   const operation =
     version.kind === 'set' ? [{ name: 'operation', label: 'Operation', choices: ['insert', 'remove'] }] : [];
@@ -78,8 +97,8 @@ export function edit(source, version, value = version.values[0] ?? '') {
     verb: 'Save',
     done: 'The key is saved.',
     consequence: guarantee(source, version.kind),
-    fields: [...operation, ...valueFields(operand ? '' : value, operand)],
-    run: async (values) => source.write?.(version, entered(values), values.operation === 'remove'),
+    fields: [...operation, ...valueFields(operand ? '' : value, operand), ...ttlFields(source, shown.ttlMs)],
+    run: async (values) => source.write?.(version, entered(values), optionsOf(values)),
   };
 }
 

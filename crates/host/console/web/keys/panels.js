@@ -157,7 +157,7 @@ export class KeyPanel {
           'div',
           { class: 'heading' },
           h('h3', {}, version.title),
-          mayRestore && actionButton('Restore', () => edit(source, versions[0], version.values[0])),
+          mayRestore && actionButton('Restore', () => edit(source, versions[0], version)),
         ),
         differenceBox(version.lines),
       );

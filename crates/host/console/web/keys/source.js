@@ -7,9 +7,11 @@ import { isAdministrator, permissions } from '../state.js';
  * @typedef {{key:string, isFolder?:boolean, valueKey?:string, kind?:string, bytes?:number, about?:string,
  *   stamp?:string}} Entry `stamp` changes whenever the key does. `valueKey` holds the value of a folder
  * @typedef {{entries:Entry[], next:string, warning?:string}} Page
- * @typedef {{key:string, kind:string, values:string[], stamp:string, title:string, raw:any}} Version
+ * @typedef {{key:string, kind:string, values:string[], stamp:string, title:string, raw:any,
+ *   ttlMs?:number}} Version
  *   `values` is empty if the key does not exist. Siblings and sets have several
  * @typedef {{key:string, keys:number, bytes:number}} Size the key is empty for the keys in no folder
+ * @typedef {{removes?:boolean, ttlMs?:number}} WriteOptions `removes` is for an element of a set
  * @typedef {object} Source
  * @property {string} name empty for the etcd store. A colon sets other models apart from keyspaces
  * @property {string} title
@@ -17,11 +19,13 @@ import { isAdministrator, permissions } from '../state.js';
  * @property {string} example command that creates a key
  * @property {string[]} kinds
  * @property {boolean} [hasConditions] true if writes are a compare-and-set
+ * @property {boolean} [hasTtls] true if a write can set a time to live
+ * @property {() => Promise<{keys:number, more?:boolean}>} count `more` if it has stopped before the end
  * @property {(prefix:string, after:string) => Promise<Page>} list
  * @property {(prefix:string) => AsyncGenerator<Size[]>} [sizes]
  * @property {(key:string, kind:string) => Promise<Version>} read
  * @property {(version:Version) => Promise<Version|string>} [before] the version before, or why there is none
- * @property {(old:Version, value:string|null, removes?:boolean) => Promise<void>} [write]
+ * @property {(old:Version, value:string|null, options?:WriteOptions) => Promise<void>} [write]
  * @property {(version:Version) => Record<string, import('../dom.js').Child>} describe an existing key's metadata
  */
 

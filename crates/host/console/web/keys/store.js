@@ -3,7 +3,7 @@
 import { change, get, read } from '../api.js';
 import { fromJson } from '../bytes.js';
 import { leaseName } from '../format.js';
-import { address } from '../state.js';
+import { address, state } from '../state.js';
 import { link } from '../widgets.js';
 import { CONFLICT, PAGE } from './source.js';
 
@@ -15,6 +15,11 @@ export const store = {
   example: 'etcdctl put greeting hello',
   kinds: ['register'],
   hasConditions: true,
+
+  async count() {
+    const { members, 'view-of': viewer } = state.cluster;
+    return { keys: members.find(({ id }) => id === viewer.id)?.status?.keys ?? 0 };
+  },
 
   async list(prefix, after) {
     let page = { keys: /** @type {any[]} */ ([]), folders: [], next: after };

@@ -18,6 +18,12 @@ export const zookeeper = {
   example: 'zkCli.sh create /greeting hello',
   kinds: ['register'],
 
+  async count() {
+    const { nodes, children } = await get('/v1/zookeeper/nodes', { limit: 2 });
+    const isUsed = children.some((/** @type {any} */ { name }) => name !== 'zookeeper');
+    return { keys: isUsed ? nodes : 0 };
+  },
+
   async list(prefix, after) {
     const slash = prefix.lastIndexOf('/');
     const parent = prefix.slice(0, Math.max(0, slash));

@@ -4,18 +4,42 @@ import { h, s } from '../dom.js';
 import { count, duration, number, size, time } from '../format.js';
 import { TONES, healthOf, isLinked, lagOf, leaderOf } from '../health.js';
 import { host } from '../host.js';
-import { state } from '../state.js';
+import { sourcesInUse } from '../keys/sources.js';
+import { address, state } from '../state.js';
 import { badge, facts, link, note, notice, prose, sign } from '../widgets.js';
 
 /** @typedef {import('../state.js').Member} Member */
+/** @typedef {import('../keys/sources.js').Usage} Usage */
 
 const RING_RADIUS = 72;
 const NODE_RADIUS = 21;
+/** Pause between two counts of the keys. */
+const COUNT_MS = 10_000;
 
 /** @type {import('../views.js').View} */
-export const cluster = () => ({ draw });
+export function cluster() {
+  const left = new AbortController();
+  /** @type {Usage[]|undefined} */ let used;
 
-function draw() {
+  async function load() {
+    const found = [];
+    for await (const usage of sourcesInUse(left.signal)) found.push(usage);
+    used = found;
+  }
+  return { load, draw: () => draw(used), close: () => left.abort(), everyMs: COUNT_MS };
+}
+
+/** @param {Usage[]} used */
+function keyCounts(used) {
+  const line = (/** @type {Usage} */ { source: { name, title }, keys, more }) => {
+    const amount = keys === undefined ? 'some' : `${more ? 'over ' : ''}${number(keys)}`;
+    return h('div', {}, link(address('keys', { space: name }), `${amount} in ${title.split(' ')[0]}`));
+  };
+  return h('div', { id: 'key-counts' }, ...(used.length ? used.map(line) : [link('#keys', 'none found')]));
+}
+
+/** @param {Usage[]} [used] */
+function draw(used) {
   const { members, protocol, 'view-of': viewer, 'time-ms': now } = state.cluster;
   const { tone, word, rest } = healthOf(state.cluster);
   const leader = leaderOf(state.cluster);
@@ -35,8 +59,8 @@ function draw() {
       facts({
         Leader: link('#elections', leader ? `${leader.name}, term ${status.term}` : 'none'),
         Protocol: protocol,
-        'etcd keys': link('#keys', number(status.keys)),
-        Revision: number(status.revision),
+        Keys: used ? keyCounts(used) : '…',
+        'etcd revision': number(status.revision),
         Alarms: [...new Set(members.flatMap(({ status }) => status?.alarms ?? []))].join(', ') || 'none',
         'Last backup': link('#admin', backup ? `${duration(now - backup)} ago` : 'none known'),
       }),

@@ -5,13 +5,10 @@ import { decoded, label, utf8 } from '../bytes.js';
 import { actionButton, cli } from '../dialog.js';
 import { h } from '../dom.js';
 import { count, size } from '../format.js';
-import { consul } from '../keys/consul.js';
 import { creation } from '../keys/edit.js';
-import { Keyspace } from '../keys/keyspace.js';
 import { ChangesPanel, KeyPanel, SizesPanel } from '../keys/panels.js';
 import { mayWrite, readableParts } from '../keys/source.js';
-import { store } from '../keys/store.js';
-import { zookeeper } from '../keys/zookeeper.js';
+import { DEFAULT, sources, sourcesInUse } from '../keys/sources.js';
 import { address, isAdministrator, state } from '../state.js';
 import {
   code,
@@ -35,7 +32,20 @@ import {
 let latest = { id: '', entries: /** @type {Entry[]} */ ([]), next: '', warning: '' };
 
 /** @type {import('../views.js').View} */
-export function keys({
+export const keys = (parameters) => (Object.keys(parameters).length ? browser(parameters) : entrance());
+
+/** Continues at the first tab that has keys. @returns {import('../views.js').OpenView} */
+function entrance() {
+  const left = new AbortController();
+  async function load() {
+    const { value } = await sourcesInUse(left.signal).next();
+    if (!left.signal.aborted) location.replace(address('keys', { space: value?.source.name ?? DEFAULT }));
+  }
+  return { load, draw: () => [heading('Keys'), sourceTabs()], close: () => left.abort() };
+}
+
+/** @type {import('../views.js').View} */
+function browser({
   space = '',
   key = '',
   prefix = key.slice(0, key.lastIndexOf('/') + 1),
@@ -150,10 +160,7 @@ export function keys({
   return { load, draw, close: () => panel?.close?.() };
 }
 
-/** @returns {import('../keys/source.js').Source[]} */
-const sources = () => [store, zookeeper, consul, ...state.cluster.keyspaces.map((one) => new Keyspace(one))];
-
-/** @param {string} current */
+/** @param {string} [current] */
 const sourceTabs = (current) =>
   tabs(
     'Data model or keyspace',

@@ -1,6 +1,7 @@
 /** The locks of `synod lock`, and those of Consul's sessions. */
 
 import { change, get } from '../api.js';
+import { label as visible, utf8 } from '../bytes.js';
 import { actionButton } from '../dialog.js';
 import { h } from '../dom.js';
 import { count, duration } from '../format.js';
@@ -20,7 +21,10 @@ export function locks({ after }) {
   /** @type {any[]} */ let sessions = [];
 
   async function load() {
-    [page, keys] = await Promise.all([get('/v1/locks', { after }), permitted('synod/locks')]);
+    [page, keys] = await Promise.all([
+      get('/v1/locks', { after: utf8(after ?? '') }),
+      permitted('synod/locks'),
+    ]);
     sessions = keys.length ? await permitted('session/list') : [];
   }
 
@@ -55,10 +59,10 @@ function lockRow({ lock, state, mode, generation, holders, waiting }) {
   return {
     key: lock,
     cells: [
-      code(lock),
+      code(visible(utf8(lock))),
       state === 'held' ? badge(mode, 'good') : badge('lock-delay', 'warning'),
       generation,
-      claims(holders, (one) => row(name(one), mayWrite(store, `${lock}/`) && breakButton(lock, one))),
+      claims(holders, (one) => row(name(one), mayWrite(store, utf8(`${lock}/`)) && breakButton(lock, one))),
       claims(waiting, (one) => row(name(one), muted(one.mode))),
     ],
   };
@@ -75,7 +79,7 @@ function claims(all, draw) {
 function breakButton(lock, { claim, label, 'lock-delay-ms': delay, 'ttl-ms': ttl }) {
   const path = `/v1/locks/${encodeURIComponent(lock)}/claims/${claim}?failed=true`;
   return actionButton('Break', () => ({
-    title: `Take the lock ${lock} from ${label || claim}?`,
+    title: `Take the lock ${visible(utf8(lock))} from ${label || claim}?`,
     verb: 'Break',
     done: 'The holder has lost the lock.',
     isDestructive: true,

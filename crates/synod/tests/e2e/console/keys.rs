@@ -132,3 +132,97 @@ fn the_tree_has_pages_sizes_live_changes_and_concurrent_versions() {
     shows(&mut page, ".panel td", MARKUP);
     assert_unharmed(&mut page);
 }
+
+#[test]
+fn keys_opens_where_the_keys_are_and_the_overview_counts_all_of_them() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    let mut page = cluster.open(&browser, 0, "root");
+    go(&mut page, "keys");
+    shows(&mut page, ".tabs [aria-current]", "etcd");
+
+    cluster.synod("put first hello --ttl 1h");
+    cluster.synod("put second hello");
+    cluster.synod("keyspace create feed --consistency causal");
+    cluster.synod("put likes 1 --keyspace feed --kind counter");
+    go(&mut page, "keys");
+    shows(&mut page, ".tree", "first");
+    page.evaluate("[...document.querySelectorAll('.tabs a')].find((a) => a.textContent === 'etcd').click()");
+    shows(&mut page, ".tree", "greeting");
+    go(&mut page, "cluster");
+    shows(&mut page, "#key-counts", "2 in default1 in etcd1 in feed");
+    assert_unharmed(&mut page);
+}
+
+#[test]
+fn an_edit_keeps_the_time_to_live_unless_the_user_changes_it() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    cluster.synod("put workers/c alive --ttl 90m");
+    let mut page = cluster.open(&browser, 0, "root");
+    go(&mut page, "keys?space=default&key=workers/c");
+    shows(&mut page, ".tree", "TTL 90m");
+    shows(&mut page, ".panel .facts", "90m from its last write");
+    press(&mut page, "", "Edit");
+    submit(&mut page, &[("value", "busy")]);
+    shows(&mut page, ".value", "busy");
+    assert!(cluster.synod("get workers/c --json").contains(r#""ttl-ms":5400000"#));
+
+    press(&mut page, "", "Edit");
+    assert!(submit(&mut page, &[("ttl", "soon")]).contains("is not a time"));
+    press(&mut page, "", "Edit");
+    cluster.synod("put workers/c busy");
+    assert!(submit(&mut page, &[]).contains("somebody else"));
+    shows(&mut page, ".panel .facts", "none");
+    press(&mut page, "", "Edit");
+    submit(&mut page, &[("ttl", "0.5s")]);
+    shows(&mut page, ".panel", "This key does not exist");
+    assert_unharmed(&mut page);
+}
+
+#[test]
+fn a_value_of_a_megabyte_is_edited_and_deleted_on_a_condition() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    let value = "a line of a large file\n".repeat(44_000);
+    std::fs::write(cluster.folder.path().join("large"), &value).expect("written");
+    cluster.synod("put large < large");
+    let mut page = cluster.open(&browser, 0, "root");
+    let version = api(&mut page, "get('/v1/keyspaces/default/keys/other')")["version"].clone();
+
+    go(&mut page, "keys?space=default&key=large");
+    press(&mut page, "", "Edit");
+    page.evaluate("document.querySelector('dialog textarea').setRangeText('A', 0, 1)");
+    submit(&mut page, &[]);
+    assert!(cluster.synod("get large") == value.replacen('a', "A", 1));
+
+    let writes = json!([{"key": "large", "value": "late", "unchanged-since": version}]);
+    assert_eq!(
+        api(&mut page, &format!("change('/v1/keyspaces/default/batch', {{ writes: {writes} }})")),
+        409
+    );
+    shows(&mut page, ".value", "A line");
+    press(&mut page, "", "Delete");
+    submit(&mut page, &[]);
+    shows(&mut page, ".panel", "This key does not exist");
+}
+
+#[test]
+fn the_end_of_a_login_leaves_only_the_login_form() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    cluster.synod("put secret s3cret");
+    cluster.synod("user grant-role reader root");
+    let mut page = cluster.open(&browser, 0, "reader");
+    go(&mut page, "keys?space=default&key=secret");
+    press(&mut page, "", "Edit");
+    shows(&mut page, "dialog[open] textarea", "s3cret");
+
+    std::fs::write(cluster.folder.path().join("new"), "another").expect("written");
+    cluster.synod("user passwd reader --password-file new");
+    shows(&mut page, ".login", "Log in");
+    assert_eq!(count(&mut page, "dialog"), 0);
+    assert!(!page.text("body").contains("s3cret"));
+    log_in(&mut page, "reader", "another");
+    shows(&mut page, ".value", "s3cret");
+}

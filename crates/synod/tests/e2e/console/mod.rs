@@ -5,6 +5,7 @@ mod cluster;
 mod demo;
 mod groups;
 mod keys;
+mod round_trip;
 mod transactions;
 mod zookeeper;
 
