@@ -3,6 +3,7 @@
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
+use crate::out;
 use clap::Subcommand;
 use prost::Message;
 use serde_json::json;
@@ -74,7 +75,7 @@ pub fn change(cluster: &Cluster, method: &str, request: &impl Message) -> Done {
 pub fn report(cluster: &Cluster, text: &str) {
     match cluster.json {
         true => println!("{}", json!({"ok": true})),
-        false => println!("{text}"),
+        false => println!("{}", out::inline(text)),
     }
 }
 
@@ -82,6 +83,6 @@ pub fn report(cluster: &Cluster, text: &str) {
 pub fn print_names(cluster: &Cluster, field: &str, names: &[String]) {
     match cluster.json {
         true => println!("{}", json!({field: names})),
-        false => names.iter().for_each(|name| println!("{name}")),
+        false => names.iter().for_each(|name| println!("{}", out::inline(name))),
     }
 }

@@ -139,7 +139,7 @@ fn create(options: &Cert, is_new: bool, member: Option<&str>, client: Option<&st
         }
         false => {
             let path = options.out.join("ca.key");
-            let text = fs::read_to_string(&path)
+            let text = synod_text_file::read(&path)
                 .map_err(|error| Failure::Usage(format!("Cannot read {}: {error}.", path.display())))?;
             let key = KeyPair::from_pem(&text).map_err(|_| {
                 Failure::Usage(format!("{} is not a key that `synod cert` has created.", path.display()))

@@ -7,6 +7,7 @@ use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
 use crate::common::runtime::block_on;
 use crate::keys::{Fencing, InKeyspace, Kind, api_name, etcd_range};
+use crate::out;
 use clap::Args;
 use serde_json::json;
 use std::num::NonZeroU32;
@@ -72,7 +73,7 @@ fn delete(options: &Delete) -> Done {
         place.in_session(&fencing.client(cluster)?, async |keyspace| keyspace.write(key, &write).await)?;
     match cluster.json {
         true => print_json(&answer),
-        false => println!("Deleted {}.", place.qualified(key)),
+        false => println!("Deleted {}.", out::inline(&place.qualified(key))),
     }
     Ok(())
 }

@@ -5,10 +5,11 @@ use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
 use crate::keys::{InKeyspace, Level, etcd_range};
-use bytes::Bytes;
+use crate::out;
 use clap::Args;
 use futures_util::TryStreamExt;
 use serde_json::json;
+use std::time::Duration;
 use synod_api::Text;
 use synod_api::keyspaces::{Entry, Scalar};
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -25,7 +26,11 @@ Examples:
   # A weaker level than the keyspace's own
   synod get post --keyspace feed --session me --consistency eventual
   # All keys of etcd's clients
-  synod get --prefix '' --etcd";
+  synod get --prefix '' --etcd
+
+A pipe or a file gets the exact bytes of a value. Only a single line of text
+gets a line break if it has none. A terminal shows control characters as
+escapes, and a key's time to live, which is `ttl-ms` in JSON.";
 
 const TRUNCATED: &str = "There are more keys: raise --limit, or omit it to read all of them.";
 
@@ -59,12 +64,16 @@ fn get(options: &Get) -> Done {
     let kind = place.api_kind().unwrap_or_default();
     let read = place.in_session(&api::client(cluster)?, async |keyspace| keyspace.read(key, kind).await)?;
 
-    let lines = content(&read.entry);
-    match cluster.json {
-        true => print_json(&read),
-        false => lines.iter().for_each(|line| println!("{line}")),
+    let values = content(&read.entry);
+    match read.entry.text() {
+        _ if cluster.json => print_json(&read),
+        Some(value) => print_value(&value.0),
+        None => values.iter().for_each(|value| out::row(&[&value.0])),
     }
-    match lines.is_empty() {
+    if let Some(ttl) = shown_ttl(&read.entry).filter(|_| !cluster.json) {
+        eprintln!("The key expires {ttl} after its last write.");
+    }
+    match values.is_empty() {
         true => Err(Failure::No(format!("There is no key `{key}` in the keyspace {}.", place.keyspace))),
         false => Ok(()),
     }
@@ -82,7 +91,7 @@ fn list(options: &Get) -> Done {
             }
             match cluster.json {
                 true => print_json(&entry),
-                false => println!("{} = {}", entry.key, content(&entry).join(", ")),
+                false => print_entry(&entry),
             }
             printed += 1;
         }
@@ -100,14 +109,14 @@ fn get_from_etcd(options: &Get) -> Done {
         ..RangeRequest::default()
     };
     let answer: RangeResponse = grpc::call_from(&options.cluster, "/etcdserverpb.KV/Range", &request)?;
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     if options.cluster.json {
         let pairs: Vec<_> = answer
             .kvs
             .iter()
             .map(|kv| {
-                json!({"key": text(&kv.key), "value": text(&kv.value), "create-revision": kv.create_revision,
-                "mod-revision": kv.mod_revision, "version": kv.version})
+                json!({"key": Text(kv.key.clone()), "value": Text(kv.value.clone()),
+                "create-revision": kv.create_revision, "mod-revision": kv.mod_revision,
+                "version": kv.version})
             })
             .collect();
         println!(
@@ -116,9 +125,9 @@ fn get_from_etcd(options: &Get) -> Done {
                 "more": answer.more, "kvs": pairs})
         );
     } else if options.prefix {
-        answer.kvs.iter().for_each(|kv| println!("{} = {}", text(&kv.key), text(&kv.value)));
+        answer.kvs.iter().for_each(|kv| out::row(&[&kv.key, b" = ", &kv.value]));
     } else {
-        answer.kvs.iter().for_each(|kv| println!("{}", text(&kv.value)));
+        answer.kvs.iter().for_each(|kv| print_value(&kv.value));
     }
     if answer.more {
         eprintln!("{TRUNCATED}");
@@ -131,11 +140,33 @@ fn get_from_etcd(options: &Get) -> Done {
     }
 }
 
-/// Returns the content of a key as lines. A key without content gives no lines.
-fn content(entry: &Entry) -> Vec<String> {
+/// Prints the value of a single key. A word becomes a line, as scripts expect, but a file stays as it is.
+fn print_value(value: &[u8]) {
+    let is_word =
+        str::from_utf8(value).is_ok_and(|text| !text.is_empty() && !text.contains(char::is_control));
+    out::write(value);
+    if is_word || out::is_terminal() && !value.ends_with(b"\n") {
+        println!();
+    }
+}
+
+/// Prints a key of a list in one line.
+fn print_entry(entry: &Entry) {
+    let values = Vec::from_iter(content(entry).into_iter().map(|value| value.0)).join(&b", "[..]);
+    let ttl = shown_ttl(entry).map(|ttl| format!("  (TTL {ttl})")).unwrap_or_default();
+    out::row(&[&entry.key.0, b" = ", &values, ttl.as_bytes()]);
+}
+
+/// Returns a key's time to live, but only for a terminal: a program would take it for a part of the value.
+fn shown_ttl(entry: &Entry) -> Option<humantime::FormattedDuration> {
+    entry.ttl_ms.filter(|_| out::is_terminal()).map(Duration::from_millis).map(humantime::format_duration)
+}
+
+/// Returns the values of a key. A key without content has none.
+fn content(entry: &Entry) -> Vec<Text> {
     match &entry.value {
-        Some(Some(Scalar::Text(text))) => vec![text.to_string()],
-        Some(Some(Scalar::Number(sum))) => vec![sum.to_string()],
-        _ => entry.values.iter().chain(&entry.elements).flatten().map(Text::to_string).collect(),
+        Some(Some(Scalar::Text(text))) => vec![text.clone()],
+        Some(Some(Scalar::Number(sum))) => vec![sum.to_string().into()],
+        _ => entry.values.iter().chain(&entry.elements).flatten().cloned().collect(),
     }
 }

@@ -8,6 +8,7 @@ use crate::common::failure::{Done, Failure};
 use crate::common::http::{endpoint, is_secure};
 use crate::common::progress::Progress;
 use crate::common::runtime::block_on;
+use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use serde::Serialize;
@@ -144,13 +145,13 @@ pub fn report(cluster: &Cluster, answer: &impl Serialize, text: &str) -> Done {
     Ok(())
 }
 
-/// Returns the columns for the size and the load of a group or a range.
-pub fn usage(bytes: Option<u64>, load: Option<u64>) -> String {
-    let load = load.map_or("-".to_owned(), |load| format!("{load}/s"));
-    format!("{:>10} {load:>8}", size(bytes))
+/// Formats the requests per second of a group or a range.
+pub fn load(rate: Option<u64>) -> String {
+    rate.map_or("-".to_owned(), |rate| format!("{rate}/s"))
 }
 
-fn size(bytes: Option<u64>) -> String {
+/// Formats the size of a group or a range.
+pub fn size(bytes: Option<u64>) -> String {
     match bytes {
         None => "-".to_owned(),
         Some(bytes @ ..100_000) => format!("{bytes} B"),
@@ -193,13 +194,13 @@ fn obstacle(group: &Group) -> Option<String> {
 }
 
 fn table(layout: &Layout) -> String {
-    let mut lines = vec!["group  state        ranges       size     load  endpoints".to_owned()];
+    let mut rows = vec![row!["group", "state", "ranges", "size", "load", "endpoints"]];
     for group in &layout.groups {
         let Group { id, ranges, endpoints, .. } = group;
         let state = group.problem.map_or(group.state.name(), |problem| problem.name());
-        let usage = usage(group.bytes, group.load);
-        lines.push(format!("{id:<6} {state:<12} {ranges:>6} {usage}  {}", endpoints.join(",")));
+        rows.push(row![id, state, ranges, size(group.bytes), load(group.load), endpoints.join(",")]);
     }
+    let mut lines = vec![table::format_with_numbers(rows, 2..5).trim_end().to_owned()];
     let error = layout.clock_error_max_us;
     let balancer = if layout.balancer == Some(true) { "on" } else { "off" };
     lines.extend(

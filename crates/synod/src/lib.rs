@@ -9,6 +9,8 @@
 
 #[macro_use]
 mod out;
+#[macro_use]
+mod table;
 
 mod agent;
 mod auth;
@@ -43,7 +45,6 @@ mod session_file;
 mod snapshot;
 mod space;
 mod status;
-mod table;
 #[cfg(feature = "tools")]
 mod tools;
 mod top;
@@ -61,12 +62,28 @@ use std::process::ExitCode;
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
-    let parsed = parse().unwrap_or_else(|error| {
-        #[cfg(feature = "tools")]
-        tools::maybe_exit_without_verdict(&error);
-        error.exit()
-    });
-    let done = match parsed.command {
+    let code = match parse() {
+        Ok(parsed) => execute(parsed.command),
+        Err(error) if error.use_stderr() => refuse(&error),
+        Err(help) => help.exit(),
+    };
+    let Some(error) = out::failure() else { return code };
+    let failed = report(Failure::Usage(format!("Cannot write to standard output: {error}.")));
+    if code == ExitCode::SUCCESS { failed } else { code }
+}
+
+/// Prints an error of the command line, which quotes the arguments. Returns its exit code.
+fn refuse(error: &clap::Error) -> ExitCode {
+    eprint!("{}", error.render());
+    #[cfg(feature = "tools")]
+    if let Some(code) = tools::code_without_verdict() {
+        return code;
+    }
+    report(Failure::Usage(String::new()))
+}
+
+fn execute(command: Command) -> ExitCode {
+    let done = match command {
         #[cfg(feature = "tools")]
         Command::Tool(tool) => return tools::run(*tool).unwrap_or_else(report),
         Command::Serve(options) => serve::run(&options, &cli::command()),

@@ -6,6 +6,7 @@ use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::{asked_to_stop, block_on};
 use crate::holding::{exit, stopped, supervise};
+use crate::out;
 use crate::table;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt};
@@ -199,8 +200,8 @@ fn print_holders(holders: &[Holder], as_json: bool) {
         };
         print_json(&json!({"holders": Vec::from_iter(holders.iter().map(describe))}));
     } else {
-        let values = holders.iter().flat_map(|holder| &holder.value).map(ToString::to_string);
-        println!("{}", Vec::from_iter(values).join(", "));
+        let values = holders.iter().flat_map(|holder| &holder.value).map(|value| &value.0[..]);
+        out::row(&[&Vec::from_iter(values).join(&b", "[..])]);
     }
 }
 
@@ -213,6 +214,7 @@ fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
         let generation = generation.to_string();
         println!("{}", json!({"valid": is_valid, "lock": lock, "mode": mode, "generation": generation}));
     } else {
+        let lock = out::inline(lock);
         println!("{}: {lock}, {mode}, generation {generation}", if is_valid { "valid" } else { "stale" });
     }
     if is_valid { Ok(()) } else { Err(Failure::No(String::new())) }

@@ -4,7 +4,6 @@
 use crate::common::failure::{Done, Failure};
 use clap::{Args, Command};
 use clap_complete::Shell;
-use std::io::Write;
 use std::path::PathBuf;
 
 pub const COMPLETIONS_EXAMPLE: &str = "\
@@ -42,7 +41,7 @@ pub fn completions(options: &Completions, mut command: Command) -> Done {
     let mut script = Vec::new();
     clap_complete::generate(options.shell, &mut command, "synod", &mut script);
     // Ignore errors: a reader that has closed the pipe needs no more.
-    let _ = std::io::stdout().write_all(&script);
+    crate::out::write(&script);
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
 use crate::keys::{Fencing, InKeyspace, Kind, api_name};
+use crate::out;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
@@ -95,7 +96,7 @@ fn put(options: &Put, value: &[u8]) -> Done {
         place.in_session(&fencing.client(cluster)?, async |keyspace| keyspace.write(key, &write).await)?;
     match cluster.json {
         true => print_json(&answer),
-        false => println!("Wrote {}.", place.qualified(key)),
+        false => println!("Wrote {}.", out::inline(&place.qualified(key))),
     }
     Ok(())
 }
@@ -107,7 +108,7 @@ fn put_in_etcd(options: &Put, value: Bytes) -> Done {
     if options.cluster.json {
         println!("{}", json!({"revision": revision}));
     } else {
-        println!("Wrote {} at revision {revision}.", options.key);
+        println!("Wrote {} at revision {revision}.", out::inline(&options.key));
     }
     Ok(())
 }
@@ -120,7 +121,7 @@ fn written(options: &Put, bytes: &[u8]) -> Result<Write, String> {
         kind: Some(api_name(&kind)),
         context: options.place.context.clone(),
         condition: (condition.is_some() || options.if_absent).then_some(Condition { value: condition }),
-        ttl_ms: options.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+        ttl_ms: options.ttl.map(|ttl| (ttl.as_secs_f64() * 1e3).round() as u64),
         ..Write::default()
     };
     let body = match kind {

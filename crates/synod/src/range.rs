@@ -3,7 +3,8 @@
 use crate::common::api;
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
-use crate::group::{follow, moving, report, usage};
+use crate::group::{follow, load, moving, report, size};
+use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use synod_api::groups::{ChangeRange, Layout, RangeAction, Span};
@@ -82,15 +83,14 @@ fn move_range(range: &RangeKey, to: u64) -> Result<Layout, Failure> {
 }
 
 fn table(layout: &Layout) -> String {
-    let mut lines =
-        vec![format!("{:<20} {:<16} {:<16} group       size     load", "keyspace", "from", "before")];
+    let mut rows = vec![row!["keyspace", "from", "before", "group", "size", "load"]];
     for range in &layout.ranges {
         let Span { keyspace, start, end } = &range.span;
         let start = to_json(start).to_string();
         let end = end.as_ref().map_or("-".to_owned(), |end| to_json(end).to_string());
-        let usage = usage(range.bytes, range.load);
-        lines.push(format!("{keyspace:<20} {start:<16} {end:<16} {:>5} {usage}", range.group));
+        rows.push(row![keyspace, start, end, range.group, size(range.bytes), load(range.load)]);
     }
+    let mut lines = vec![table::format_with_numbers(rows, 3..6).trim_end().to_owned()];
     lines.extend(layout.moving.as_ref().map(moving));
     lines.join("\n")
 }

@@ -5,7 +5,7 @@ use crate::common::failure::{Done, Failure};
 use crate::member::option_words;
 use clap::Args;
 use serde_json::json;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use synod_keyspaces::GroupId;
 use synod_server::{Epoch, Index, MemberAddress, Omitted, Remains, RevisionBump};
@@ -161,7 +161,7 @@ fn describe(remains: &Remains, until: Option<u64>) -> String {
 fn confirmed(cluster: &str) -> bool {
     print!("To recover, type the name of the cluster ({cluster}): ");
     let mut answer = String::new();
-    let heard = std::io::stdout().flush().and_then(|()| std::io::stdin().read_line(&mut answer));
+    let heard = std::io::stdin().read_line(&mut answer);
     heard.is_ok() && answer.trim() == cluster
 }
 

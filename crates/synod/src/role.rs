@@ -3,6 +3,7 @@
 use crate::auth::{call, change, print_names, report};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
+use crate::out;
 use crate::user::Named;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
@@ -227,7 +228,7 @@ fn show(cluster: &Cluster, name: &str) -> Done {
             let permissions: Vec<Value> = permissions.map(shown).collect();
             println!("{}", json!({"administrator": false, "permissions": permissions}));
         }
-        false => permissions.for_each(|permission| println!("{}", described(permission))),
+        false => permissions.for_each(|permission| println!("{}", out::inline(&described(permission)))),
     }
     Ok(())
 }

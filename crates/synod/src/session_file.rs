@@ -39,7 +39,7 @@ pub fn open(text: &str) -> Result<(Place, Option<String>), Failure> {
         Ok(found) if !found.is_file() || found.len() > FILE_BYTES_MAX => {
             return Err(unusable(&"it is not a session token"));
         }
-        Ok(_) => Some(fs::read_to_string(path).map_err(|error| unusable(&error))?),
+        Ok(_) => Some(synod_text_file::read(path).map_err(|error| unusable(&error))?),
     };
     let token = token.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
     match token {

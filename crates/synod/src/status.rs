@@ -6,6 +6,8 @@ use crate::common::failure::{Done, Failure};
 use crate::common::grpc::{self, CallError};
 use crate::common::running_demos;
 use crate::common::runtime::block_on;
+use crate::out::inline;
+use crate::table;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
@@ -210,36 +212,24 @@ impl Found {
     }
 }
 
-fn print_table(rows: &[Value]) {
-    let width = rows.iter().map(|row| row["revision"].to_string().len()).max().unwrap_or(0).max(10);
-    println!(
-        "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>width$}  ready",
-        "endpoint", "name", "role", "leader", "term", "log", "applied", "revision"
-    );
-    for row in rows {
-        let text = |field: &str| match &row[field] {
+fn print_table(members: &[Value]) {
+    let columns = ["endpoint", "name", "role", "leader", "term", "log", "applied", "revision"];
+    let mut rows = vec![columns.into_iter().chain(["ready"]).map(String::from).collect()];
+    for member in members {
+        let text = |field: &str| match &member[field] {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        if row["role"].is_null() && row["error"].is_null() {
-            println!("{:<22} not serving: {}", text("endpoint"), text("reason"));
-        } else if row["error"].is_null() {
-            println!(
-                "{:<22} {:<6} {:<10} {:<7} {:>6} {:>10} {:>10} {:>width$}  {}",
-                text("endpoint"),
-                text("name"),
-                text("role"),
-                text("leader"),
-                text("term"),
-                text("log"),
-                text("applied"),
-                text("revision"),
-                row["reason"].as_str().map_or("yes".to_owned(), |why| format!("no: {why}"))
-            );
+        rows.push(if !member["error"].is_null() {
+            row![text("endpoint"), format!("no answer: {}", text("error"))]
+        } else if member["role"].is_null() {
+            row![text("endpoint"), format!("not serving: {}", text("reason"))]
         } else {
-            println!("{:<22} no answer: {}", text("endpoint"), text("error"));
-        }
+            let ready = member["reason"].as_str().map_or("yes".to_owned(), |why| format!("no: {why}"));
+            columns.into_iter().map(text).chain([ready]).collect()
+        });
     }
+    print!("{}", table::format_with_numbers(rows, 4..8));
 }
 
 fn print_diagnosis(diagnosis: &Diagnosis) {
@@ -250,7 +240,13 @@ fn print_diagnosis(diagnosis: &Diagnosis) {
     };
     println!("\n{condition}: {}.", diagnosis.summary);
     for finding in &diagnosis.findings {
-        println!("\n{}: {} ({}, group {})", finding.severity, finding.title, finding.code, finding.group);
-        println!("  {}\n  {}", finding.evidence, finding.remedy);
+        println!(
+            "\n{}: {} ({}, group {})",
+            finding.severity,
+            inline(&finding.title),
+            finding.code,
+            finding.group
+        );
+        println!("  {}\n  {}", inline(&finding.evidence), inline(&finding.remedy));
     }
 }

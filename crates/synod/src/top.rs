@@ -3,6 +3,7 @@
 use crate::common::api;
 use crate::common::arguments::Cluster;
 use crate::common::failure::Done;
+use crate::table;
 use clap::{Args, value_parser};
 use http::Method;
 use std::time::Duration;
@@ -123,10 +124,5 @@ fn print_table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) {
     if rows.len() == 1 {
         return println!("none");
     }
-    let width =
-        |column: usize| rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0);
-    for row in &rows {
-        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
-        println!("{}", Vec::from_iter(cells).join("  ").trim_end());
-    }
+    print!("{}", table::format(rows));
 }

@@ -5,13 +5,14 @@ use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::block_on;
 use crate::keys::Fencing;
-use crate::ops;
+use crate::out::inline;
+use crate::{ops, table};
 use clap::{Args, Subcommand, ValueEnum};
 use http::Method;
 use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::Write as _;
-use std::io::{IsTerminal, Read, Write};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use synod_api::check_numbers;
 use synod_api::keyspaces::DEFAULT;
@@ -217,16 +218,11 @@ fn execute(options: &TxnRun) -> Done {
 
 fn from_file(path: &Path) -> Result<TransactionRequest, Failure> {
     let shown = path.display();
-    let mut text = String::new();
-    let opened: Result<Box<dyn Read>, _> = match path.as_os_str() == "-" {
-        true => Ok(Box::new(std::io::stdin())),
-        false => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
+    let text = match path.as_os_str() == "-" {
+        true => synod_text_file::read_from(std::io::stdin(), FILE_BYTES_MAX),
+        false => synod_text_file::read_at_most(path, FILE_BYTES_MAX),
     };
-    let read = opened.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-    read.map_err(|error| Failure::Usage(format!("Cannot read {shown}: {error}.")))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(Failure::Usage(format!("{shown} is larger than {FILE_BYTES_MAX} bytes.")));
-    }
+    let text = text.map_err(|error| Failure::Usage(format!("Cannot read {shown}: {error}.")))?;
     let form = r#"Example: {"branches": [{"participant": "bank1", "work": [{"get": {"key": "a"}}]}]}"#;
     check_numbers(&text).map_err(|why| Failure::Usage(format!("{shown}: {why}.")))?;
     let request: Value = serde_json::from_str(&text)
@@ -275,7 +271,7 @@ fn ended(request: &TransactionRequest, outcome: &TransactionOutcome) -> String {
     };
     let mut out = format!("{}  {done}  ({route})\n", outcome.transaction);
     if let Some(why) = &outcome.why {
-        let _ = writeln!(out, "  because {why}");
+        let _ = writeln!(out, "  because {}", inline(why));
     }
     if let (Some(true), Some(code)) = (outcome.retry, &outcome.code) {
         let _ = writeln!(out, "  A new attempt may succeed ({code}).");
@@ -284,15 +280,16 @@ fn ended(request: &TransactionRequest, outcome: &TransactionOutcome) -> String {
         let _ = writeln!(out, "  {participant} has not acknowledged it yet, so its readers may not see it.");
     }
 
+    let mut rows = Vec::new();
     for Branch { participant, work } in &request.branches {
         let operations = work.iter().filter_map(|op| Operation::deserialize(op).ok());
         let mut reads = operations.filter(|op| matches!(op, Operation::Get { .. } | Operation::Scan { .. }));
         let answers = outcome.answers.get(participant).into_iter().flatten();
         for line in answers.flat_map(|found| read_lines(reads.next(), found.as_ref())) {
-            let _ = writeln!(out, "  {participant:<12} {line}");
+            rows.push(row!["", participant, line]);
         }
     }
-    out
+    out + &table::format(rows)
 }
 
 /// Formats the result of a read. That of a database or a service has no operation.
@@ -321,13 +318,7 @@ fn list(options: &TxnList) -> Done {
 
 fn table(answer: &TransactionList) -> String {
     let all = &answer.transactions[..];
-    let mut out = match all {
-        [] => format!("{NONE_OPEN}\n"),
-        _ => format!(
-            "{:<28} {:<12} {:<12} {:>9}  {:<8} participants\n",
-            "transaction", "role", "state", "age", "doubt"
-        ),
-    };
+    let mut rows = vec![row!["transaction", "role", "state", "age", "doubt", "participants"]];
     for one in all {
         let doubt = match (one.damage, one.in_doubt) {
             (true, _) => "DAMAGE",
@@ -336,19 +327,17 @@ fn table(answer: &TransactionList) -> String {
         };
         let participants: Vec<String> =
             names(one).map(|name| format!("{name}{}", noted(one, name))).collect();
+        rows.push(row![one.id, one.role, one.state, age(one), doubt, participants.join(", ")]);
+    }
+    let mut out =
+        if all.is_empty() { format!("{NONE_OPEN}\n") } else { table::format_with_numbers(rows, 3..4) };
+    for one in &answer.not_asked {
         let _ = writeln!(
             out,
-            "{:<28} {:<12} {:<12} {:>9}  {doubt:<8} {}",
-            one.id,
-            one.role,
-            one.state,
-            age(one),
-            participants.join(", ")
+            "{} could not be asked for transactions in doubt: {}",
+            one.participant,
+            inline(&one.why)
         );
-    }
-    for one in &answer.not_asked {
-        let _ =
-            writeln!(out, "{} could not be asked for transactions in doubt: {}", one.participant, one.why);
     }
     out
 }
@@ -545,7 +534,6 @@ pub fn confirm(id: &str) -> Result<(), Failure> {
         ));
     }
     eprint!("To proceed, type its id: ");
-    let _ = std::io::stderr().flush();
     let mut input = String::new();
     let _ = std::io::stdin().read_line(&mut input);
     match input.trim() == id {
@@ -590,7 +578,7 @@ mod tests {
             "answers": {"bank1": ["7", null]}});
         assert_eq!(
             ended(&typed(request), &typed(answer)),
-            "1.2.3  committed  (one log entry)\n  bank1        a = 7\n  bank1        b = none\n"
+            "1.2.3  committed  (one log entry)\n  bank1  a = 7\n  bank1  b = none\n"
         );
         let aborted =
             json!({"transaction": "1.2.4", "decision": "abort", "route": "two-phase", "why": "a is locked"});
@@ -658,10 +646,10 @@ mod tests {
             "not-asked": [{"participant": "ledger", "why": "no answer"}]})));
         assert_eq!(text.lines().count(), 4);
         assert!(
-            text.contains("IN DOUBT bank1 (in doubt for 12.3 s), ledger (in doubt for 700 ms)\n"),
+            text.contains("IN DOUBT  bank1 (in doubt for 12.3 s), ledger (in doubt for 700 ms)\n"),
             "{text}"
         );
-        let damage = "DAMAGE   bank1 (DAMAGE: committed, but the decision was abort), ledger (aborted \
+        let damage = "DAMAGE    bank1 (DAMAGE: committed, but the decision was abort), ledger (aborted \
             manually, not confirmed)\n";
         assert!(text.contains(damage), "{text}");
         assert!(text.ends_with("ledger could not be asked for transactions in doubt: no answer\n"), "{text}");

@@ -4,6 +4,7 @@ use crate::common::api::{self, print_json};
 use crate::common::arguments::Cluster;
 use crate::common::failure::Done;
 use crate::common::runtime::block_on;
+use crate::out;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::json;
@@ -78,8 +79,8 @@ fn changes<'a>(old: &'a State, new: &'a State) -> impl Iterator<Item = (&'a Text
 
 fn print_change(key: &Text, value: Option<&Text>, as_json: bool) {
     match (value, as_json) {
-        (Some(value), false) => println!("put {key} {value}"),
-        (None, false) => println!("delete {key}"),
+        (Some(value), false) => out::row(&[b"put ", &key.0, b" ", &value.0]),
+        (None, false) => out::row(&[b"delete ", &key.0]),
         (Some(value), true) => print_json(&json!({"type": "put", "key": key, "value": value})),
         (None, true) => print_json(&json!({"type": "delete", "key": key})),
     }

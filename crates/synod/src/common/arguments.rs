@@ -76,7 +76,8 @@ impl PasswordSource {
     /// Returns the password, or `None` without a source.
     ///
     /// # Errors
-    /// The source cannot be read, or the password is empty or too long.
+    /// The source cannot be read, or the password is empty or too long. In a file, it must not have
+    /// white space at its ends, which nobody would see.
     pub fn read(&self) -> Result<Option<String>, PasswordError> {
         let (text, from) = match (&self.password_env, &self.password_file) {
             (Some(name), _) => {
@@ -85,9 +86,13 @@ impl PasswordSource {
             }
             (None, Some(path)) => {
                 let from = path.display().to_string();
-                let text = std::fs::read_to_string(path)
-                    .map_err(|error| PasswordError::File(from.clone(), error))?;
-                (text.lines().next().unwrap_or_default().to_owned(), from)
+                let text =
+                    synod_text_file::read(path).map_err(|error| PasswordError::File(from.clone(), error))?;
+                let line = text.lines().next().unwrap_or_default();
+                if line != line.trim() {
+                    return Err(PasswordError::Spaces(from));
+                }
+                (line.to_owned(), from)
             }
             (None, None) => return Ok(None),
         };
@@ -110,6 +115,10 @@ pub enum PasswordError {
     File(String, std::io::Error),
     #[error("The password in {0} is empty.")]
     Empty(String),
+    #[error(
+        "The password in {0} begins or ends with white space. Remove it, or use --password-env to keep it."
+    )]
+    Spaces(String),
     #[error("The password in {0} is longer than {PASSWORD_BYTES_MAX} bytes.")]
     TooLong(String),
 }

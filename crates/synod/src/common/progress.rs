@@ -43,6 +43,11 @@ impl Progress {
         Progress::shown(bar, "")
     }
 
+    /// Sets the text beside the bar, which may quote keys or other programs.
+    pub fn set_message(&self, message: impl AsRef<str>) {
+        self.bar.set_message(crate::out::escape(message.as_ref().as_bytes(), &[]));
+    }
+
     fn shown(bar: ProgressBar, unit: &'static str) -> Progress {
         if std::io::stderr().is_terminal() {
             let bar = BARS.add(bar);

@@ -2,12 +2,16 @@
 
 use super::options::{self, CLIENTS, PEERS};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
-use yaml_rust2::{Yaml, YamlLoader};
+use std::path::Path;
+use yaml_rust2::parser::Parser;
+use yaml_rust2::{Event, Yaml, YamlLoader};
 
 /// Maximum size of a configuration file, in bytes. A larger one is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum nesting of lists and sections. etcd's options need three levels.
+const DEPTH_MAX: usize = 16;
+/// Maximum size that the copies made by aliases may have. A node counts one, and the bytes of its text.
+const COPIED_MAX: usize = 100_000;
 
 /// The options of etcd that are set, under the names of their flags.
 #[derive(Debug, Default)]
@@ -76,13 +80,14 @@ impl Given {
     }
 
     fn read_file(&mut self, path: &str) -> Result<(), String> {
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-        if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > FILE_BYTES_MAX {
-            return Err(format!("has more than {FILE_BYTES_MAX} bytes: it is the wrong file"));
-        }
+        let text = synod_text_file::read_at_most(Path::new(path), FILE_BYTES_MAX)
+            .map_err(|error| format!("cannot be read: {error}"))?;
+        check_limits(&text)?;
         let documents = YamlLoader::load_from_str(&text).map_err(|error| format!("is not YAML: {error}"))?;
         let mut pairs = entries(documents.first().unwrap_or(&Yaml::Null))?;
+        if pairs.is_empty() {
+            self.warn(&format!("{path} sets no option, so all have their defaults"));
+        }
         // etcd ignores these sections' keys at the top level, so the sections must override them.
         pairs.sort_by_key(|(key, _)| matches!(*key, CLIENTS | PEERS));
         for (key, value) in pairs {
@@ -127,6 +132,55 @@ impl Given {
         self.values.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
+}
+
+/// Refuses YAML that would exhaust the stack or the memory, because the loader recurses and copies aliases.
+fn check_limits(text: &str) -> Result<(), String> {
+    let mut parser = Parser::new_from_str(text);
+    // The anchor, and the size and depth so far, of the file and of each open list or section.
+    let mut open = vec![(0, Extent::default())];
+    let mut anchors = BTreeMap::<usize, Extent>::new();
+    let mut copied = 0;
+    loop {
+        let (event, place) = parser.next_token().map_err(|error| format!("is not YAML: {error}"))?;
+        let ended = match event {
+            Event::StreamEnd => return Ok(()),
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                open.push((anchor, Extent { size: 1, depth: 1 }));
+                None
+            }
+            Event::SequenceEnd | Event::MappingEnd => open.pop(),
+            Event::Scalar(text, _, anchor, _) => Some((anchor, Extent { size: 1 + text.len(), depth: 0 })),
+            Event::Alias(anchor) => {
+                let extent = anchors.get(&anchor).copied().unwrap_or_default();
+                copied += extent.size;
+                Some((0, extent))
+            }
+            _ => None,
+        };
+
+        let line = place.line();
+        if open.len() + ended.map_or(0, |(_, extent)| extent.depth) > DEPTH_MAX {
+            return Err(format!("line {line}: it is nested too deeply: write lines such as `name: n1`"));
+        }
+        if copied > COPIED_MAX {
+            return Err(format!("line {line}: its aliases repeat too much: write the values out"));
+        }
+        if let Some((anchor, extent)) = ended
+            && let Some((_, parent)) = open.last_mut()
+        {
+            anchors.insert(anchor, extent);
+            parent.size += extent.size;
+            parent.depth = parent.depth.max(extent.depth + 1);
+        }
+    }
+}
+
+/// The size and the depth of a node of YAML, with its aliases expanded.
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    size: usize,
+    depth: usize,
 }
 
 fn entries(mapping: &Yaml) -> Result<Vec<(&str, &Yaml)>, String> {

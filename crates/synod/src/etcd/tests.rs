@@ -141,3 +141,27 @@ fn jwt_tokens_are_accepted_with_a_warning() {
     let (_, warnings) = converted("--auth-token jwt,priv-key=a,ttl=10m").expect("valid");
     assert!(warnings.contains("only members can verify"), "{warnings}");
 }
+
+#[test]
+fn a_byte_order_mark_does_not_hide_the_first_key() {
+    let (config, _) = from_file("\u{feff}data-dir: kept\r\nname: one\r\n").expect("valid");
+    assert_eq!((config.data_dir.to_str(), config.name.as_str()), (Some("kept"), "one"));
+}
+
+#[test]
+fn deep_and_self_multiplying_yaml_is_refused() {
+    let chain = |item: &dyn Fn(usize) -> String, count| {
+        let lines = (1..count).map(|n| format!("k{n}: &k{n} [{}]\n", item(n - 1)));
+        format!("k0: &k0 x\n{}", String::from_iter(lines))
+    };
+    for (text, cause) in [
+        (format!("name:\n {}a", "- ".repeat(30_000)), "nested"),
+        (chain(&|n| format!("*k{n}"), 5_000), "nested"),
+        (chain(&|n| format!("*k{n},").repeat(10), 12), "aliases"),
+        (format!("a: &a {}\nb: [{}]", "x".repeat(400_000), "*a,".repeat(100_000)), "aliases"),
+    ] {
+        let error = from_file(&text).expect_err(cause);
+        assert!(error.contains(cause), "{error}");
+    }
+    assert_eq!(from_file("name: &n one\ndata-dir: *n").expect("valid").0.data_dir.to_str(), Some("one"));
+}

@@ -216,7 +216,7 @@ impl Import<'_> {
     async fn step(&self, step: ImportStep) -> Done {
         let request = ImportRequest { id: self.id, step: STANDARD.encode(step.to_bytes()) };
         while self.post::<Imported>("/v1/zookeeper/import", &request).await?.more {
-            self.progress.set_message("removing the nodes of an unfinished import".to_owned());
+            self.progress.set_message("removing the nodes of an unfinished import");
         }
         Ok(())
     }

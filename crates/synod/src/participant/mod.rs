@@ -107,7 +107,7 @@ impl ServiceCredentials {
     /// Returns the certificate and its key, if there are any.
     fn identity(&self) -> Result<Option<(String, String)>, String> {
         let read = |path: &Path| {
-            std::fs::read_to_string(path).map_err(|why| format!("Cannot read {}: {why}.", path.display()))
+            synod_text_file::read(path).map_err(|why| format!("Cannot read {}: {why}.", path.display()))
         };
         let files = self.service_cert.as_ref().zip(self.service_key.as_ref());
         files.map(|(certificate, key)| Ok((read(certificate)?, read(key)?))).transpose()

@@ -162,10 +162,9 @@ impl Tester {
     fn new(options: &ParticipantTest) -> Result<Tester, String> {
         let shown = options.file.display();
         let text =
-            std::fs::read_to_string(&options.file).map_err(|why| format!("Cannot read {shown}: {why}."))?;
+            synod_text_file::read(&options.file).map_err(|why| format!("Cannot read {shown}: {why}."))?;
         let see = "See `synod participant test --help`.";
-        let samples: Samples =
-            toml::from_str(&text).map_err(|why| format!("{shown}: {}. {see}", why.message()))?;
+        let samples: Samples = toml::from_str(&text).map_err(|why| format!("{shown}: {why}{see}"))?;
         if samples.saga.is_none() && samples.two_phase.is_none() {
             return Err(format!("{shown} has neither [saga] nor [two-phase]. {see}"));
         }

@@ -8,12 +8,11 @@ use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::block_on;
 use crate::keys::Fencing;
+use crate::out::inline;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use std::fmt::Write as _;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_api::sagas::{
@@ -224,14 +223,8 @@ pub fn run(command: &SagaCommand) -> Done {
 /// Reads a saga from a file. Errors name the file, the line and the problem.
 fn read(path: &Path, given: &[String]) -> Result<SagaRequest, Failure> {
     let shown = path.display();
-    let mut text = String::new();
-    let opened = std::fs::File::open(path);
-    opened
-        .and_then(|file| file.take(plan::FILE_BYTES_MAX + 1).read_to_string(&mut text))
+    let text = synod_text_file::read_at_most(path, plan::FILE_BYTES_MAX)
         .map_err(|error| Failure::Usage(format!("Cannot read {shown}: {error}.")))?;
-    if text.len() as u64 > plan::FILE_BYTES_MAX {
-        return Err(Failure::Usage(format!("{shown} is larger than {} bytes.", plan::FILE_BYTES_MAX)));
-    }
     plan::read(&text, given)
         .map_err(|problem| Failure::Usage(format!("{shown}:{}: {}", problem.line, problem.text)))
 }
@@ -242,13 +235,12 @@ fn check(options: &SagaCheck) -> Done {
         print_json(&request);
         return Ok(());
     }
-    println!("{}: the saga {} is valid", options.file.display(), request.name);
+    println!("{}: the saga {} is valid", options.file.display(), inline(&request.name));
+    let mut rows = Vec::new();
     for step in &request.steps {
-        println!("  {:<14} {:<12} {}", step.name, step.service, work(&step.action));
-        match &step.compensation {
-            None => println!("  {:<27} no compensation", ""),
-            Some(compensation) => println!("  {:<27} compensated by {}", "", work(compensation)),
-        }
+        let compensation = step.compensation.as_ref().map(|it| format!("compensated by {}", work(it)));
+        rows.push(row!["", step.name, step.service, work(&step.action)]);
+        rows.push(row!["", "", "", compensation.as_deref().unwrap_or("no compensation")]);
         let after = &step.after;
         let order = match after.is_empty() {
             true => "begins immediately".to_owned(),
@@ -256,8 +248,9 @@ fn check(options: &SagaCheck) -> Done {
         };
         let pivot = if step.pivot { ", pivot: no compensation after this step" } else { "" };
         let person = if step.waits_for_person { ", waits for approval" } else { "" };
-        println!("  {:<27} {order}{person}{pivot}", "");
+        rows.push(row!["", "", "", format!("{order}{person}{pivot}")]);
     }
+    print!("{}", table::format(rows));
     Ok(())
 }
 
@@ -377,29 +370,22 @@ fn state_name(saga: &Saga) -> &'static str {
 
 /// Formats a saga with one line per step.
 fn drawn(saga: &Saga) -> String {
-    let mut out = format!("{}  {}  {}", saga.saga, saga.name, state_name(saga));
-    if let Some(why) = &saga.why {
-        let _ = write!(out, ": {why}");
-    }
-    out.push('\n');
-    for step in &saga.steps {
-        let state = step.state;
-        let _ = write!(out, "  {} {:<16} {:<12} {state:<13}", mark(state), step.name, step.service);
-        let after = &step.after;
-        if !after.is_empty() {
-            let _ = write!(out, " after {}", after.join(", "));
-        }
-        if let attempts @ 2.. = step.attempts {
-            let _ = write!(out, "  {attempts} attempts");
-        }
-        if let Some(output) = step.output.as_ref().filter(|output| !output.is_null()) {
-            let _ = write!(out, "  output {}", ops::value(output));
-        }
-        out.truncate(out.trim_end().len());
-        out.push('\n');
-    }
-    saga.history.iter().filter_map(drawn_event).for_each(|line| out.push_str(&line));
-    out
+    let why = saga.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    let title = format!("{}  {}  {}{why}", saga.saga, saga.name, state_name(saga));
+    let steps = table::format(saga.steps.iter().map(step_row));
+    let events: String = saga.history.iter().filter_map(drawn_event).collect();
+    format!("{}\n{steps}{events}", inline(&title))
+}
+
+fn step_row(step: &StepStatus) -> Vec<String> {
+    let output = step.output.as_ref().filter(|output| !output.is_null());
+    let notes = [
+        (!step.after.is_empty()).then(|| format!("after {}", step.after.join(", "))),
+        (step.attempts > 1).then(|| format!("{} attempts", step.attempts)),
+        output.map(|output| format!("output {}", ops::value(output))),
+    ];
+    let notes = Vec::from_iter(notes.into_iter().flatten()).join("  ");
+    row!["", format!("{} {}", mark(step.state), step.name), step.service, step.state, notes]
 }
 
 /// Formats an event of a saga's history, unless the states of the steps show it.
@@ -418,7 +404,7 @@ fn drawn_event(event: &SagaEvent) -> Option<String> {
         _ => return None,
     };
     let time = UNIX_EPOCH + Duration::from_millis(event.time_ms);
-    Some(format!("  {}  {what}\n", humantime::format_rfc3339_seconds(time)))
+    Some(format!("  {}  {}\n", humantime::format_rfc3339_seconds(time), inline(&what)))
 }
 
 /// Returns a symbol for the state of a step.
@@ -465,8 +451,10 @@ fn continue_step(SagaStep { id, step, yes, cluster }: &SagaStep, action: StepAct
     let answer: SagaAccepted = api::call(cluster, Method::POST, &path)?;
     match action {
         _ if cluster.json => print_json(&answer),
-        StepAction::Approve => println!("Approved step {step} of saga {id}."),
-        StepAction::Retry => println!("Retried step {step}. `synod saga show {id}` shows the result."),
+        StepAction::Approve => println!("Approved step {} of saga {id}.", inline(step)),
+        StepAction::Retry => {
+            println!("Retried step {}. `synod saga show {id}` shows the result.", inline(step))
+        }
     }
     Ok(())
 }
@@ -488,7 +476,7 @@ fn resume(SagaDecision { id, yes, cluster }: &SagaDecision) -> Done {
     }
 
     println!("Resumed saga {id}.");
-    for name in steps_for(&saga, StepAction::Approve) {
+    for name in steps_for(&saga, StepAction::Approve).into_iter().map(inline) {
         println!("{name} still waits for `synod saga approve {id} --step {name}`.");
     }
     Ok(())
@@ -568,8 +556,8 @@ mod tests {
         assert_eq!(
             drawn(&saga()),
             "s1  transfer  paused: ship waits for a person\n\
-             \x20 ● take             bank1        done           3 attempts  output 900\n\
-             \x20 ‖ ship             shop         paused        after take\n"
+             \x20 ● take  bank1  done    3 attempts  output 900\n\
+             \x20 ‖ ship  shop   paused  after take\n"
         );
     }
 

@@ -3,6 +3,7 @@
 use super::audit_file::AuditFile;
 use super::background::Background;
 use crate::common::failure::Failure;
+use crate::out::escape;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -118,12 +119,10 @@ impl Logger {
     fn line(&self, level: Level, text: &str) -> String {
         let name = LEVELS.iter().find(|(known, _)| *known == level).map_or("", |(_, name)| name);
         let member = &self.member;
-        if self.is_json {
-            return format!("{}\n", json!({"time": now(), "level": name, "member": member, "message": text}));
-        }
-        // Names and texts of other systems could otherwise forge lines, or control the terminal.
-        let text = text.replace(char::is_control, " ");
-        format!("{} {:5} {member}: {text}\n", now(), name.to_uppercase())
+        one_line(&match self.is_json {
+            true => json!({"time": now(), "level": name, "member": member, "message": text}).to_string(),
+            false => format!("{} {:5} {member}: {}", now(), name.to_uppercase(), text.replace('\n', " ")),
+        })
     }
 
     fn audit_line(&self, audit: &Fields) -> String {
@@ -131,7 +130,7 @@ impl Logger {
             ["client", "user", "action", "target", "error"].map(|name| audit.get(name));
         let line = json!({"time": now(), "member": self.member, "client": client,
             "user": user, "action": action, "target": target, "result": error.unwrap_or("ok")});
-        format!("{line}\n")
+        one_line(&line.to_string())
     }
 }
 
@@ -164,6 +163,11 @@ impl Visit for Fields {
     }
 }
 
+/// Ends a line. Names and texts of other systems could otherwise forge lines, or control the terminal.
+fn one_line(text: &str) -> String {
+    escape(text.as_bytes(), &[]) + "\n"
+}
+
 /// Returns the time in UTC, as in RFC 3339.
 fn now() -> String {
     humantime::format_rfc3339_millis(SystemTime::now()).to_string()
@@ -188,7 +192,7 @@ mod tests {
         let line = logger(LogFormat::Text).line(Level::WARN, "two\nlines \x1b[31m");
         let (time, rest) = line.split_once(' ').expect("a time");
         assert!(humantime::parse_rfc3339(time).is_ok() && time.len() == 24, "{line}");
-        assert_eq!(rest, "WARN  n1: two lines  [31m\n");
+        assert_eq!(rest, "WARN  n1: two lines \\x1b[31m\n");
         let line = logger(LogFormat::Json).line(Level::INFO, "two\nlines");
         let parsed: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&parsed["level"], &parsed["message"]), (&json!("info"), &json!("two\nlines")));

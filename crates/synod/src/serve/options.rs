@@ -15,7 +15,7 @@ impl Options {
     /// Reads a configuration file.
     pub(crate) fn read(path: &Path) -> Result<Options, Failure> {
         let name = path.display();
-        let text = std::fs::read_to_string(path)
+        let text = synod_text_file::read(path)
             .map_err(|error| Failure::Usage(format!("Cannot read {name}: {error}.")))?;
         let mut options = Options::default();
         let added = text.parse().and_then(|table| options.add_table("", table));

@@ -8,7 +8,7 @@ use crate::common::arguments::size;
 use crate::common::runtime::{asked_to_stop, block_on};
 use clap::Args;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -413,7 +413,7 @@ fn naming_limits(why: &str, judging: &Judging) -> String {
 
 /// Prints, and ignores errors: a closed pipe (`| head`) does not change the verdict.
 fn print_text(text: &str) {
-    let _ = std::io::stdout().lock().write_all(text.as_bytes());
+    print!("{text}");
 }
 
 fn named<T, N: Iterator<Item = &'static str>>(

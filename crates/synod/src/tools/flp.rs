@@ -3,6 +3,7 @@
 
 use crate::common::failure::Done;
 use crate::common::progress::Progress;
+use crate::table;
 use clap::Args;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -78,16 +79,18 @@ fn print_findings(options: &Flp, found: &Findings) {
     tell_of_paxos(options, &found.paxos);
     tell_of_coins(&found.coins);
     println!("\n4. Paxos with bounded delays; the first timeout of a proposer is {TIMEOUT_MS} ms");
-    for (delay_ms, decided) in &found.bounded {
+    let rows = found.bounded.iter().map(|(delay_ms, decided)| {
         let at = |i: usize| decided.get(i).map_or(0, Duration::as_millis);
-        println!(
-            "   {delay_ms:>5} ms per message   {} of {} runs decided, median {} ms, maximum {} ms",
+        let result = format!(
+            "{} of {} runs decided, median {} ms, maximum {} ms",
             decided.len(),
             options.seeds,
             at(decided.len() / 2),
             at(decided.len().saturating_sub(1))
         );
-    }
+        row![" ", format!("{delay_ms} ms per message"), result]
+    });
+    print!("{}", table::format_with_numbers(rows, 1..2));
     println!(
         "   The timeout doubles with every attempt, so the bound need not be known. Without a bound, see 2."
     );
@@ -124,10 +127,11 @@ fn tell_of_coins(runs: &[Run<BenOr>]) {
     println!("\n3. The same adversary against Ben-Or's randomised protocol, {} runs", runs.len());
     let mut rounds: Vec<u64> = runs.iter().map(|run| run.rounds).collect();
     rounds.sort_unstable();
-    for round in 1..=rounds[rounds.len() - 1].min(ROUNDS_SHOWN_MAX) {
+    let rows = (1..=rounds[rounds.len() - 1].min(ROUNDS_SHOWN_MAX)).map(|round| {
         let count = rounds.iter().filter(|r| **r == round).count();
-        println!("   decided in round {round:>2}  {count:>6}  {}", "▇".repeat(count * 50 / rounds.len()));
-    }
+        row![" ", format!("decided in round {round}"), count, "▇".repeat(count * 50 / rounds.len())]
+    });
+    print!("{}", table::format_with_numbers(rows, 2..3));
     let open = runs.iter().filter(|run| run.last.decided().is_none()).count();
     println!(
         "   median {}, maximum {}, undecided {open}",

@@ -52,7 +52,7 @@ pub fn run(options: &LabOptions) -> Done {
 fn export(options: &Export) -> Done {
     let from = options.script.display();
     let to = options.out.display();
-    let script = std::fs::read_to_string(&options.script)
+    let script = synod_text_file::read(&options.script)
         .map_err(|e| Failure::Usage(format!("Cannot read {from}: {e}.")))?;
     let trace = synod_lab::simulate(&script).map_err(|e| match e.line {
         0 => Failure::Usage(format!("{from}: {}", e.error)),

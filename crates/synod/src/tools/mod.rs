@@ -73,14 +73,11 @@ pub fn run(tool: Tool) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Exits if the error is in the flags of `check` or `test`, because the usual exit code would look like a
+/// Returns the exit code for wrong flags of `check` or `test`, because the usual one would look like a
 /// verdict on a history.
-pub fn maybe_exit_without_verdict(error: &clap::Error) {
+pub fn code_without_verdict() -> Option<ExitCode> {
     let command = std::env::args_os().nth(1).unwrap_or_default();
-    if (command == "check" || command == "test") && error.use_stderr() {
-        let _ = error.print();
-        std::process::exit(check::UNUSABLE.into());
-    }
+    (command == "check" || command == "test").then(|| check::UNUSABLE.into())
 }
 
 /// Prints the notice at once if speed affects the tool's result, and for a simulation once it takes long.

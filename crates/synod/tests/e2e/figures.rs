@@ -45,7 +45,7 @@ fn failovers_are_told_as_a_distribution_with_the_slowest_run() {
         assert!(row["slowest"].as_str().expect("an address").contains("#sim&v=1&s="));
     }
     let output = synod(&["failover", "--protocol", "zab", "--seeds", "2", "--threads", "1"]);
-    assert!(text(&output).contains("median") && text(&output).contains("hang    zab"), "{}", text(&output));
+    assert!(text(&output).contains("median") && text(&output).contains("hang   zab"), "{}", text(&output));
 }
 
 #[test]

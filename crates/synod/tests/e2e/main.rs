@@ -30,6 +30,7 @@ mod readers_gone;
 mod referrals;
 mod saga;
 mod switching;
+mod terminal;
 mod test_command;
 mod tls;
 mod tutorials;

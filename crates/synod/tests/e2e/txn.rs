@@ -208,7 +208,7 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
         let id = txn(number).to_string();
         order(&demo, "bank1", prepare(number, "a"));
         let (code, list) = demo.synod(&["txn", "list", "--state", "open"]);
-        assert!(code == 0 && list.contains(&id) && list.contains("IN DOUBT bank1 (in doubt for "), "{list}");
+        assert!(code == 0 && list.contains(&id) && list.contains("IN DOUBT  bank1 (in doubt for "), "{list}");
         let (code, drawn) = demo.synod(&["txn", "show", &id]);
         assert_eq!(code, 0, "{drawn}");
         for words in [
@@ -305,7 +305,10 @@ fn a_database_in_doubt_is_found_and_resolved_manually() {
             .block_on(async { server.connect("ledger").await.batch_execute(&sql).await.expect("prepared") });
         let id = txn(number).to_string();
         let (code, list) = demo.synod(&["txn", "list", "--state", "open"]);
-        assert!(code == 0 && list.contains(&id) && list.contains("IN DOUBT ledger (in doubt for "), "{list}");
+        assert!(
+            code == 0 && list.contains(&id) && list.contains("IN DOUBT  ledger (in doubt for "),
+            "{list}"
+        );
         let (code, drawn) = demo.synod(&["txn", "show", &id]);
         assert!(code == 0 && drawn.contains(r#"locks "rows of accounts""#), "{drawn}");
         let update = "sql \"update accounts set balance = balance - 1 where name = 'a'\" rows 1";

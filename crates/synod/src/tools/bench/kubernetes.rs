@@ -7,6 +7,7 @@ use crate::common::failure::{Done, Failure};
 use crate::common::grpc::{Connection, NoAnswer};
 use crate::common::progress::Progress;
 use crate::common::runtime::block_on;
+use crate::table;
 use crate::tools::prefix::random_prefix;
 use bytes::Bytes;
 use clap::Args;
@@ -251,15 +252,23 @@ impl Run<'_> {
 }
 
 fn print(reports: &[Report]) {
-    println!("phase  requests seconds requests/s   p50 ms p99.9 ms   max ms server seconds");
+    let mut rows = vec![row![
+        "phase",
+        "requests",
+        "seconds",
+        "requests/s",
+        "p50 ms",
+        "p99.9 ms",
+        "max ms",
+        "server seconds"
+    ]];
     for Report { phase, requests, seconds, latency, processes } in reports {
-        let [p50, p999, max] = [latency.p50_us, latency.p999_us, latency.max_us].map(|us| us / 1e3);
+        let [p50, p999, max] =
+            [latency.p50_us, latency.p999_us, latency.max_us].map(|us| format!("{:.2}", us / 1e3));
         let share = processes.servers.iter().filter_map(|server| server.processor_share).reduce(|a, b| a + b);
         let rate = *requests as f64 / seconds;
         let used = share.map_or("-".into(), |all| format!("{:.2}", all * seconds));
-        println!(
-            "{phase:<6} {requests:>8} {seconds:>7.2} {rate:>10.0} \
-             {p50:>8.2} {p999:>8.2} {max:>8.2} {used:>14}"
-        );
+        rows.push(row![phase, requests, format!("{seconds:.2}"), format!("{rate:.0}"), p50, p999, max, used]);
     }
+    print!("{}", table::format_with_numbers(rows, 1..8));
 }

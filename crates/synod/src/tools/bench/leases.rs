@@ -10,6 +10,7 @@ use crate::common::failure::{Done, Failure};
 use crate::common::grpc::{self, Connection, NoAnswer};
 use crate::common::progress::Progress;
 use crate::common::runtime::block_on;
+use crate::table;
 use clap::Args;
 use http::HeaderValue;
 use serde::Serialize;
@@ -367,10 +368,13 @@ fn endpoint(options: &BenchLeases, number: usize) -> String {
 fn print(report: &Report) {
     let Report { leases, ttl_seconds, renewals_per_second, latency, lost, processes, .. } = report;
     println!("{leases} leases of {ttl_seconds} s, each renewed after a third of it: {lost} lost\n");
-    println!("{:>10} {:>8} {:>8} {:>9} {:>8}", "renewals/s", "p50 ms", "p99 ms", "p99.9 ms", "max ms");
-    let [p50, p99, p999, max] =
-        [latency.p50_us, latency.p99_us, latency.p999_us, latency.max_us].map(|us| us / 1e3);
-    println!("{renewals_per_second:>10.0} {p50:>8.2} {p99:>8.2} {p999:>9.2} {max:>8.2}\n");
+    let [p50, p99, p999, max] = [latency.p50_us, latency.p99_us, latency.p999_us, latency.max_us]
+        .map(|us| format!("{:.2}", us / 1e3));
+    let rows = [
+        row!["renewals/s", "p50 ms", "p99 ms", "p99.9 ms", "max ms"],
+        row![format!("{renewals_per_second:.0}"), p50, p99, p999, max],
+    ];
+    println!("{}", table::format_with_numbers(rows, 0..5));
     print!("{processes}");
 }
 

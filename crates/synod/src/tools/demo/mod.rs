@@ -7,9 +7,9 @@ use crate::common::arguments::protocol;
 use crate::common::failure::{Done, Failure};
 use crate::common::running_demos::{self, RunningDemo};
 use crate::common::runtime::{asked_to_stop, block_on};
+use crate::table;
 use crate::tools::supervisor::{MEMBERS_MAX, Ports, Supervisor};
 use clap::{Args, Subcommand};
-use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -140,8 +140,8 @@ fn describe(page: &str, supervisor: &Supervisor, directory: &str) -> RunningDemo
     rows.extend(supervisor.api_endpoints());
     rows.push(("data", directory.to_owned()));
 
-    let lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:<10} {value}")).collect();
-    RunningDemo { endpoints, details: lines.join("\n") }
+    let details = table::format(rows.iter().map(|(name, value)| row![name, value])).trim_end().to_owned();
+    RunningDemo { endpoints, details }
 }
 
 /// Prints the next steps for a person, or all addresses for a program.
@@ -158,8 +158,6 @@ fn announce(options: &Demo, page: &str, supervisor: &Supervisor, directory: &str
         println!("To see the cluster and its addresses, run in another terminal: {} status", own_command());
         println!("Press Ctrl-C to stop.");
     }
-    // A program that reads this through a pipe waits for it.
-    let _ = std::io::stdout().flush();
 }
 
 /// Returns a shell word that runs this binary from any directory. After `cargo run`, it is not in `PATH`.

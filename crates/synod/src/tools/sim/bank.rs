@@ -3,6 +3,7 @@
 use super::matrix::{conclude, grid, with_progress};
 use super::{names, save, threads, verdict};
 use crate::common::failure::{Done, Failure};
+use crate::table;
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -203,22 +204,19 @@ fn figures(log: Log) {
         "without faults, until the client knows the outcome: messages of the banks, message delays, \
          consecutive syncs"
     );
-    print!("{:<16}", "");
-    PARTICIPANTS.iter().for_each(|n| print!("{:<20}", format!("{n} participants")));
-    println!();
+    let mut rows =
+        vec![[String::new()].into_iter().chain(PARTICIPANTS.map(|n| format!("{n} participants"))).collect()];
     for protocol in Protocol::ALL {
-        print!("{protocol:<16}");
-        for n in PARTICIPANTS {
-            let cost = cost(protocol, n);
-            print!("{:<20}", format!("{}, {}, {}", cost.messages, cost.delays, cost.syncs));
-        }
-        println!();
+        let costs = PARTICIPANTS.map(|n| cost(protocol, n));
+        let cells = costs.map(|cost| format!("{}, {}, {}", cost.messages, cost.delays, cost.syncs));
+        rows.push([protocol.to_string()].into_iter().chain(cells).collect());
     }
+    print!("{}", table::format(rows));
     println!(
         "\nafter a coordinator crash for {DOWN:?}, {DEATHS} runs: median, p90 and longest time until no lock \
          is held and until the balances add up; runs with locks until the restart; runs that lost money"
     );
-    for protocol in Protocol::ALL {
+    let rows = Protocol::ALL.map(|protocol| {
         let Blocking { locks, money, lost } = blocking(protocol, log, DEATHS, DOWN);
         let three = |times: &[Duration]| {
             [50, 90, 100]
@@ -226,10 +224,13 @@ fn figures(log: Log) {
                 .join(", ")
         };
         let held = locks.iter().filter(|held| **held >= DOWN).count();
-        println!(
-            "{protocol:<16}locks {:<28} money {:<28} {held} held, {lost} lost",
-            three(&locks),
-            three(&money)
-        );
-    }
+        let (locks, money) = (three(&locks), three(&money));
+        row![
+            protocol,
+            format!("locks {locks}"),
+            format!("money {money}"),
+            format!("{held} held, {lost} lost")
+        ]
+    });
+    print!("{}", table::format(rows));
 }

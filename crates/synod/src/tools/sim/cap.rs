@@ -2,6 +2,7 @@
 
 use super::verdict;
 use crate::common::failure::{Done, Failure};
+use crate::table;
 use clap::Args;
 use std::time::Duration;
 use synod_server::parse_duration;
@@ -66,28 +67,29 @@ fn table(all: &[Cap], what: &CapScenario) {
         "the replicated log: heartbeats every {:?}, election timeout {:?}",
         timing.heartbeat, timing.election
     );
-    println!(
-        "{:<13} {:<9} {:>6} {:>8} {:>6} {:>6} {:>8} {:>8} {:>8} {:>8}",
+    let mut rows = vec![row![
         "level", "sessions", "asked", "refused", "reads", "stale", "put p50", "put p99", "get p50", "get p99"
-    );
+    ]];
     for cap in all {
         for (who, side) in [("calm", &cap.calm), ("minority", &cap.minority), ("majority", &cap.majority)] {
             let Side { asked, refused, reads, stale, put_ms_p50, put_ms_p99, get_ms_p50, get_ms_p99 } = side;
-            println!(
-                "{:<13} {who:<9} {asked:>6} {refused:>8} {reads:>6} {stale:>6} {put_ms_p50:>8.1} \
-                 {put_ms_p99:>8.1} {get_ms_p50:>8.1} {get_ms_p99:>8.1}",
-                cap.level
-            );
+            let mut row = row![cap.level, who, asked, refused, reads, stale];
+            row.extend([put_ms_p50, put_ms_p99, get_ms_p50, get_ms_p99].map(|ms| format!("{ms:.1}")));
+            rows.push(row);
         }
     }
-    println!();
+    println!("{}", table::format_with_numbers(rows, 2..10));
+
+    let mut rows = Vec::new();
     for cap in all {
         let convergence =
             cap.convergence_ms.map_or("never".into(), |ms| format!("{ms:.0} ms after the partition"));
-        println!(
-            "{:<13} converged {convergence}; {:.1} messages for each answered request",
-            cap.level, cap.messages_per_request
-        );
-        cap.violations.iter().for_each(|violation| println!("              VIOLATED: {violation}"));
+        let messages = cap.messages_per_request;
+        rows.push(row![
+            cap.level,
+            format!("converged {convergence}; {messages:.1} messages for each answered request")
+        ]);
+        rows.extend(cap.violations.iter().map(|violation| row!["", format!("VIOLATED: {violation}")]));
     }
+    print!("{}", table::format(rows));
 }

@@ -3,6 +3,8 @@
 use super::named_or_all;
 use crate::common::arguments::protocol;
 use crate::common::failure::{Done, Failure};
+use crate::common::progress::Progress;
+use crate::table;
 use clap::Args;
 use serde_json::json;
 use synod_sim::costs::{COMMANDS_MAX, Cost, Costs, VALUE_BYTES, costs};
@@ -56,27 +58,26 @@ pub fn run(options: &CostsOptions) -> Done {
     Ok(())
 }
 
-/// Prints each row as soon as it is measured, because a measurement can take seconds.
 fn print_table(nodes: u8, measurements: impl Iterator<Item = Result<Costs, Failure>>) -> Done {
-    println!("\n{:<14}{:<21}{:<32}many outstanding", format!("{nodes} members"), "", "one at a time");
-    println!(
-        "{:<14}{:<21}{:<32}messages, bytes, syncs",
-        "", "delays, syncs in seq.", "messages, bytes, syncs"
-    );
-    let mut rows = Vec::new();
+    let progress = Progress::spinner();
+    let mut rows = vec![
+        row![format!("{nodes} members"), "", "one at a time", "many outstanding"],
+        row!["", "delays, syncs in seq.", "messages, bytes, syncs", "messages, bytes, syncs"],
+    ];
+    let mut details = Vec::new();
     for measured in measurements {
         let Costs { protocol, delays, syncs_in_sequence, alone, together, .. } = measured?;
-        let in_sequence = format!("{delays}, {syncs_in_sequence}");
-        println!("{protocol:<14}{in_sequence:<21}{:<32}{}", counts(&alone), counts(&together));
-        rows.push((protocol, alone));
+        rows.push(row![
+            protocol,
+            format!("{delays}, {syncs_in_sequence}"),
+            counts(&alone),
+            counts(&together)
+        ]);
+        let kinds = Vec::from_iter(alone.kinds.iter().map(|(name, each)| format!("{} {name}", short(*each))));
+        details.push(row![protocol, kinds.join(", ")]);
     }
-
-    println!("of which, one at a time");
-    for (protocol, alone) in rows {
-        let kinds: Vec<String> =
-            alone.kinds.iter().map(|(name, each)| format!("{} {name}", short(*each))).collect();
-        println!("{protocol:<14}{}", kinds.join(", "));
-    }
+    drop(progress);
+    print!("\n{}of which, one at a time\n{}", table::format(rows), table::format(details));
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use super::{named_or_all, page_address, simulate, threads};
 use crate::common::arguments::protocol;
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::Progress;
+use crate::table;
 use clap::Args;
 use serde_json::{Value, json};
 use synod_sim::NoTrace;
@@ -119,24 +120,22 @@ fn print(options: &Failover, rows: &[Row]) {
          timeouts of {election} ms",
         options.nodes, options.seeds
     );
-    print!("{:<22}", "");
-    PERCENTILES.iter().for_each(|(_, name)| print!("{name:<16}"));
-    println!();
+    let mut times = vec![row!["", ""]];
+    times[0].extend(PERCENTILES.iter().map(|(_, name)| name.to_string()));
+    let mut slowest = Vec::new();
     for row in rows {
-        print!("{:<8}{:<14}", row.loss, row.protocol);
-        for (percent, _) in PERCENTILES {
-            let text = row
-                .percentile(percent)
-                .map_or("–".into(), |(ms, timeouts)| format!("{ms:.0}, {timeouts:.2}"));
-            print!("{text:<16}");
-        }
-        println!();
-    }
-    println!("the slowest of each on the page (`synod lab`)");
-    for row in rows {
-        println!("{:<8}{:<14}{}", row.loss, row.protocol, row.slowest.as_deref().unwrap_or("–"));
+        let time = |(percent, _)| {
+            row.percentile(percent).map_or("–".into(), |(ms, timeouts)| format!("{ms:.0}, {timeouts:.2}"))
+        };
+        times.push(row![row.loss, row.protocol].into_iter().chain(PERCENTILES.map(time)).collect());
+        slowest.push(row![row.loss, row.protocol, row.slowest.as_deref().unwrap_or("–")]);
         if !row.found.failed.is_empty() {
-            println!("{:<22}failed seeds: {:?}", "", row.found.failed);
+            slowest.push(row!["", "", format!("failed seeds: {:?}", row.found.failed)]);
         }
     }
+    print!(
+        "{}the slowest of each on the page (`synod lab`)\n{}",
+        table::format(times),
+        table::format(slowest)
+    );
 }

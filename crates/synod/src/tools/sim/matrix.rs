@@ -4,6 +4,7 @@ use super::{named_or_all, save, threads};
 use crate::common::arguments::protocol;
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::Progress;
+use crate::table;
 use clap::Args;
 use serde_json::json;
 use std::io::Write;
@@ -102,7 +103,7 @@ pub(super) fn conclude(out: Option<&Path>, markdown: &str, unexpected: usize, gu
     }
 }
 
-/// Formats a matrix with a row for each fault. Each column is as wide as its longest cell.
+/// Formats a matrix with a row for each fault.
 pub(super) fn grid(columns: &[impl ToString], faults: &[impl ToString], cells: &[impl ToString]) -> String {
     fn row(name: String, cells: &[impl ToString]) -> Vec<String> {
         std::iter::once(name).chain(cells.iter().map(ToString::to_string)).collect()
@@ -110,12 +111,7 @@ pub(super) fn grid(columns: &[impl ToString], faults: &[impl ToString], cells: &
     let mut rows = vec![row(String::new(), columns)];
     let cells = cells.chunks(columns.len());
     rows.extend(faults.iter().zip(cells).map(|(fault, cells)| row(fault.to_string(), cells)));
-    let width = |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
-    let line = |row: &Vec<String>| {
-        let padded = row.iter().enumerate().map(|(i, cell)| format!("{cell:<0$}  ", width(i).unwrap_or(0)));
-        format!("{}\n", padded.collect::<String>().trim_end())
-    };
-    rows.iter().map(line).collect()
+    table::format(rows)
 }
 
 fn print(matrix: &Matrix, cells: &[Cell]) {

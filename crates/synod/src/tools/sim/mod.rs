@@ -202,7 +202,7 @@ fn nodes(options: &Run) -> u8 {
 /// Returns the script that the options describe.
 pub fn script(options: &Run) -> Result<Script, Failure> {
     if let Some(path) = &options.script {
-        let text = std::fs::read_to_string(path)
+        let text = synod_text_file::read(path)
             .map_err(|e| Failure::Usage(format!("Cannot read {}: {e}.", path.display())))?;
         return text.parse().map_err(|e| Failure::Usage(format!("{}: {e}", path.display())));
     }

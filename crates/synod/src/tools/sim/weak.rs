@@ -1,6 +1,7 @@
 //! `synod sim weak`: histories that separate the consistency levels.
 
 use crate::common::failure::{Done, Failure};
+use crate::table;
 use clap::Args;
 use synod_sim::weak::{Level, separate};
 
@@ -33,9 +34,8 @@ pub fn run(options: &Weak) -> Done {
         let left = found.history.operations.len();
         let stronger = found.stronger;
         println!("{level} and not {stronger}: found after {count} seeds, {left} of {all} operations left");
-        for operation in &found.history.operations {
-            println!("    {:<8} {}", operation.client, operation.call);
-        }
+        let rows = found.history.operations.iter().map(|it| row!["  ", it.client, it.call]);
+        print!("{}", table::format(rows));
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::common::arguments::{Endpoints, Login, size};
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::Progress;
 use crate::common::runtime::block_on;
+use crate::table;
 use crate::tools::prefix::random_prefix;
 use clap::Args;
 use delivery::{Delivery, Plan, STAMP_BYTES};
@@ -278,10 +279,8 @@ fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
     }
     print!("{} watchers received {received} events of {changes} changes: ", options.watchers);
     println!("{missing} missing, {repeated} repeated\n");
-    println!(
-        "{:<18} {:>9} {:>8} {:>8} {:>9} {:>9} {:>8} {:>8}",
-        "load", "events/s", "p50 ms", "p99 ms", "p99.9 ms", "puts/s", "p50 ms", "p99 ms"
-    );
+    let mut lines =
+        vec![row!["load", "events/s", "p50 ms", "p99 ms", "p99.9 ms", "puts/s", "p50 ms", "p99 ms"]];
     let ms = |us: f64| format!("{:.2}", us / 1e3);
     let unmeasured = || "-".to_owned();
     for Row { load, events, puts, .. } in rows {
@@ -294,8 +293,9 @@ fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
         });
         let [rate, p50, p99, p999] = events.unwrap_or_else(|| [(); 4].map(|()| unmeasured()));
         let [puts, put_p50, put_p99] = puts.unwrap_or_else(|| [(); 3].map(|()| unmeasured()));
-        println!("{load:<18} {rate:>9} {p50:>8} {p99:>8} {p999:>9} {puts:>9} {put_p50:>8} {put_p99:>8}");
+        lines.push(row![load, rate, p50, p99, p999, puts, put_p50, put_p99]);
     }
+    print!("{}", table::format_with_numbers(lines, 1..8));
     for Row { load, processes, .. } in rows {
         print!("\n{load}:\n{processes}");
     }

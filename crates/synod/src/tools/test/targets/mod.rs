@@ -320,7 +320,7 @@ pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     }
     match BUILT_IN.iter().find(|(other, _)| *other == name) {
         Some((_, constructor)) => constructor(options),
-        None if name.ends_with(".toml") => recipe::target(options),
+        None if name.to_lowercase().ends_with(".toml") => recipe::target(options),
         None => {
             let names: Vec<&str> = BUILT_IN.iter().map(|(name, _)| *name).collect();
             Err(format!("There is no target {name:?}. Use {}, or a recipe: FILE.toml.", names.join(", ")))

@@ -10,8 +10,7 @@ use crate::tools::test::workload::generated::Mix;
 use crate::tools::test::workload::{Workload, program};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
@@ -20,7 +19,7 @@ use synod_check::judge::{Consistency, Object};
 use synod_server::parse_duration;
 
 /// Maximum size of a recipe in bytes. A larger file is refused.
-const RECIPE_BYTES_MAX: usize = 64 << 10;
+const RECIPE_BYTES_MAX: u64 = 64 << 10;
 /// Placeholders in commands. Those of the client and the model have only the first.
 const PLACEHOLDERS: [&str; 10] =
     ["recipe", "name", "number", "data", "port", "peer_port", "peers", "host", "extra_port", "endpoints"];
@@ -33,7 +32,7 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
         return Err("A recipe names its own programs. Remove --binary.".into());
     }
     let read = || {
-        let text = io::read_to_string(File::open(path)?.take(RECIPE_BYTES_MAX as u64 + 1))?;
+        let text = synod_text_file::read_at_most(path, RECIPE_BYTES_MAX)?;
         io::Result::Ok((text, std::path::absolute(path)?))
     };
     let (text, file) = read().map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
@@ -79,9 +78,6 @@ fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duratio
 }
 
 fn parse(text: &str) -> Result<Recipe, String> {
-    if text.len() > RECIPE_BYTES_MAX {
-        return Err(format!("a recipe has at most {RECIPE_BYTES_MAX} bytes."));
-    }
     let recipe: Recipe = toml::from_str(text).map_err(|error| error.to_string())?;
     check_command("start", &recipe.start, &PLACEHOLDERS)?;
     check_command("client", &recipe.client, &PLACEHOLDERS[..1])?;
