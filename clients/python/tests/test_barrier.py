@@ -40,6 +40,14 @@ async def settled(result):
     return await result if inspect.isawaitable(result) else result
 
 
+class Caught(str):
+    """A step of a script whose error the callback ignores."""
+
+
+def tolerating(step):
+    return contextlib.suppress(Exception) if isinstance(step, Caught) else contextlib.nullcontext()
+
+
 class Service:
     """A connection of any library. A script lists SQL, "commit", "rollback", exceptions and functions."""
 
@@ -60,11 +68,13 @@ class Service:
     def callback(self, script):
         async def asynchronous(*_):
             for step in script:
-                await settled(self.do(step))
+                with tolerating(step):
+                    await settled(self.do(step))
 
         def blocking(*_):
             for step in script:
-                self.do(step)
+                with tolerating(step):
+                    self.do(step)
 
         return asynchronous if self.is_async else blocking
 
@@ -111,6 +121,7 @@ def with_every_callback(test):
 
 class Sqlite(unittest.TestCase):
     LIBRARIES = ("driver", "async driver", "Connection", "Session", "AsyncConnection", "AsyncSession")
+    DYING_SCRIPTS = ([DEBIT], [DEBIT, "commit"], ["rollback", DEBIT, "commit"], ["ROLLBACK", DEBIT, "COMMIT"])
 
     @classmethod
     def setUpClass(cls):
@@ -283,9 +294,7 @@ class Sqlite(unittest.TestCase):
     def test_a_callback_whose_process_dies_has_committed_at_most_once(self):
         for library in self.LIBRARIES:
             self.library = library
-            for script in ([DEBIT], [DEBIT, "commit"], ["rollback", DEBIT, "commit"]):
-                if self.library == "asyncpg" and "rollback" in script:
-                    continue  # It has no such method.
+            for script in self.DYING_SCRIPTS:
                 with self.subTest(self.library, script=script):
                     self.setUp()
                     if (child := os.fork()) == 0:
@@ -416,6 +425,14 @@ class Sqlite(unittest.TestCase):
 
 class Postgres(Sqlite):
     LIBRARIES = (*Sqlite.LIBRARIES, "asyncpg")
+    DYING_SCRIPTS = (
+        *Sqlite.DYING_SCRIPTS,
+        [f"ROLLBACK; {DEBIT}"],
+        ["ABORT AND CHAIN", DEBIT, "COMMIT"],
+        [Caught("SELECT 1 / 0"), "commit", DEBIT, "commit"],
+        [Caught("SELECT 1 / 0"), f"COMMIT; {DEBIT}"],
+        [Caught("SELECT 1 / 0"), "END AND CHAIN", DEBIT, "COMMIT"],
+    )
 
     @classmethod
     def setUpClass(cls):
@@ -493,7 +510,7 @@ class Postgres(Sqlite):
             async with self.service() as service:
                 script = ["INSERT INTO account VALUES (0)", asynchronous if service.is_async else blocking]
                 await settled(service.barrier.action(request("action"), service.callback(script)))
-        self.assertEqual(self.debits(), 1)
+        self.assertEqual([await self.send("action", [DEBIT]), self.debits()], [200, 1])
 
     @with_every_library
     async def test_a_cancellation_during_a_statement_is_not_replaced_by_another_error(self):
@@ -508,17 +525,40 @@ class Postgres(Sqlite):
             self.assertTrue(cancelled.cancelled_caught)
             self.assertEqual([await self.send("action", [DEBIT]), self.debits()], [200, 1])
 
-    @with_every_library
-    async def test_a_connection_keeps_no_lock_after_its_transaction(self):
-        for script in ([DEBIT], [synod.Decline()], ["SELECT 1 / 0"], ["ROLLBACK"], ["commit", KeyError()]):
-            self.setUp()
-            async with self.service() as service:
-                with contextlib.suppress(Exception):
-                    await settled(service.barrier.action(request("action"), service.callback(script)))
-                await settled(service.do("rollback"))
-                with self.transaction() as db:
-                    locks = db.execute("SELECT * FROM pg_locks WHERE locktype = 'advisory'").fetchall()
-            self.assertEqual(locks, [])
+    def test_statements_that_were_set_up_before_the_callback_cannot_roll_back_either(self):
+        import asyncpg
+        from psycopg import sql
+
+        async def with_pool():
+            options = {"host": self.directory, "user": "test", "database": "postgres", "min_size": 1}
+            async with asyncpg.create_pool(**options) as pool, pool.acquire() as db:
+                rollback = await db.prepare("ROLLBACK")
+                async with db.transaction():
+                    barrier = synod.AsyncBarrier(db)
+                    with self.assertRaisesRegex(RuntimeError, "savepoint"):
+                        await barrier.action(request("action"), rollback.fetch)
+                    await barrier.action(request("action"), lambda: db.fetchval(DEBIT))
+
+        with self.transaction() as db, db.cursor() as cursor:
+            for statement in (b"ROLLBACK", sql.SQL("ROLLBACK")):
+                with self.assertRaisesRegex(RuntimeError, "savepoint"):
+                    synod.Barrier(db).action(request("action"), functools.partial(cursor.execute, statement))
+        asyncio.run(with_pool())
+        self.assertEqual(self.debits(), 1)
+
+    def test_a_callback_can_use_all_of_psycopg(self):
+        def work():
+            with db.transaction(), db.pipeline():
+                db.execute(DEBIT)
+            with db.cursor().copy("COPY account FROM STDIN") as copy:
+                copy.write_row([-1])
+            db.cursor().executemany("INSERT INTO account VALUES (%s)", [[-1], [-1]])
+            with db.cursor("named") as cursor:
+                rows = cursor.execute("SELECT * FROM account").fetchall()
+            return len(rows + list(db.cursor().stream("SELECT * FROM account")))
+
+        with self.transaction() as db:
+            self.assertEqual(synod.Barrier(db).action(request("action"), work), (8, 200))
 
     def test_a_snapshot_from_before_a_row_was_pruned_runs_nothing(self):
         import psycopg

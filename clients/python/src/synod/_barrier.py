@@ -26,7 +26,8 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from ._blocking import blocking
 from ._callbacks import completed
 from ._cancellation import uninterrupted
-from ._database import ROLLED_BACK, database_of, settled
+from ._database import database_of, settled
+from ._statements import ROLLED_BACK
 
 T = TypeVar("T")
 
@@ -244,9 +245,6 @@ class AsyncBarrier:
             raise RuntimeError(
                 "The connection is in autocommit mode. Begin a transaction before the barrier."
             )
-        if not row.pending and await self._db.is_excluded(subject.name, row.state):
-            # A callback has rolled its pending state back, and is still running.
-            return row._replace(pending="unknown")
         return row
 
     async def _check_known(self, subject: Subject, row: Row) -> Response | None:
@@ -293,7 +291,6 @@ class AsyncBarrier:
                 error.add_note(ROLLED_BACK)
             raise
 
-        await self._clean_up(self._db.readmit())
         return Response(result if state == "acted" else {}, 200)
 
     async def _run(self, subject: Subject, row: Row, state: str, callback: Callable[[Any], object]) -> object:
@@ -303,7 +300,6 @@ class AsyncBarrier:
         await self._db.savepoint()
         self._has_savepoint = True
 
-        await self._db.exclude(subject.name, row.state)
         async with self._db.guard(subject.name):
             result = await self._call(callback, json.loads(json.dumps(row.data)))
         if self._db.ending == "rollback" or not await self._is_pending(subject.name):
@@ -315,19 +311,16 @@ class AsyncBarrier:
 
     async def _revert(self, subject: Subject, row: Row, state: str, error: BaseException) -> Response | None:
         """Undoes a failed `_run`. Returns an error unless it is certain that it has had no effect."""
-        try:
-            if not self._has_savepoint:
-                # No callback has run, and the transaction has usually failed.
-                with contextlib.suppress(Exception):
-                    await self._store(subject.name, row)
-            elif await self._db.undo():
+        if not self._has_savepoint:
+            # No callback has run, and the transaction has usually failed.
+            with contextlib.suppress(Exception):
                 await self._store(subject.name, row)
-            # Otherwise the connection is lost, and only a refusal has something to store.
-            elif self._db.ending or not self._db.has_complete_guard or isinstance(error, Decline):
-                return await self._recover(subject, row._replace(pending=state))
-            return None
-        finally:
-            await self._db.readmit()
+        elif await self._db.undo():
+            await self._store(subject.name, row)
+        # Otherwise the connection is lost, and only a refusal has something to store.
+        elif self._db.ending or isinstance(error, Decline):
+            return await self._recover(subject, row._replace(pending=state))
+        return None
 
     async def _store_refusal(self, subject: Subject, state: str, response: Response) -> Response:
         """Makes a refusal final. Synod undoes nothing after it, so no duplicate may succeed."""
@@ -351,7 +344,7 @@ class AsyncBarrier:
         row = await self._lock(subject)
         if row.pending:
             return half_done(subject.name)
-        if self._db.ending == "commit" or not self._db.has_complete_guard:
+        if self._db.ending == "commit":
             # It has passed the guard, so it may have committed something without the pending state.
             await self._store(subject.name, pending)
             await self._db.commit()

@@ -4,9 +4,7 @@ All methods are coroutines, which never suspend on a blocking connection. No lib
 service uses it.
 
 A callback that rolls back removes the barrier's record of it. If it then continued, it could commit changes
-that the barrier knows nothing about. No SQL prevents that, so each library has a guard of its own. psycopg
-and asyncpg have no hook for statements. With them, the session holds an advisory lock, which outlasts a
-rollback and keeps other requests away until the barrier has recorded the doubt.
+that the barrier knows nothing about. No SQL prevents that, so each library has a guard of its own.
 """
 
 import contextlib
@@ -15,35 +13,22 @@ import itertools
 import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager
-from typing import Any, Literal
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any
 
 from ._cancellation import uninterrupted
 from ._network import run
-
-ROLLED_BACK = (
-    "A callback cannot continue after a rollback of the barrier's transaction. Use a savepoint to recover "
-    "from an error."
-)
-
-# The advisory lock of a row in one state. A pooler can leave it on another connection after a callback's
-# commit, where it then blocks no later state.
-LOCK = "hashtextextended(concat(current_schema(), ' ', CAST(? AS text), ' ', CAST(? AS text)), 0)"
-COMMENT_OR_LITERAL = re.compile(r"""--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"|(\$\w*\$).*?\1""", re.DOTALL)
-ROLLBACK = re.compile(r"(^|;)\s*(ROLLBACK|ABORT)\b(?![^;]*\bTO\b)", re.IGNORECASE)
+from ._statements import ROLLED_BACK, AsyncpgProtocol, Ending, Supervisor, commits, psycopg_sql, rolls_back
 
 
 class Database(ABC):
     """A connection with an open transaction. Statements have `?` for their parameters."""
 
-    has_complete_guard = True
-    """True if the guard sees every way in which a callback can end the transaction."""
-    ending: Literal["commit", "rollback"] | None = None
+    ending: Ending = None
     """How the guard saw the latest callback end the transaction. Nothing can commit after "rollback"."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        self._held: tuple[str, str] | None = None
 
     @abstractmethod
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]: ...
@@ -54,32 +39,9 @@ class Database(ABC):
     async def is_postgres(self) -> bool:
         return True
 
+    @abstractmethod
     def guard(self, name: str) -> AbstractAsyncContextManager[None]:
-        """Keeps the callback for this row from committing anything after a rollback."""
-        return contextlib.nullcontext()
-
-    async def exclude(self, name: str, state: str) -> None:
-        """Keeps other sessions from a row until `readmit`, unless the guard makes that needless."""
-        if not self.has_complete_guard:
-            self._held = name, state
-            await self.execute(f"SELECT pg_advisory_lock({LOCK})", name, state)
-
-    async def is_excluded(self, name: str, state: str) -> bool:
-        if not await self.is_postgres():
-            return False
-        [(is_free,)] = await self.execute(f"SELECT pg_try_advisory_xact_lock_shared({LOCK})", name, state)
-        return not is_free
-
-    async def readmit(self) -> None:
-        held = self._held
-        self._held = None
-        try:
-            if held:
-                await self.execute(f"SELECT pg_advisory_unlock({LOCK})", *held)
-        except BaseException:
-            # The connection must not return to a pool with the lock.
-            await settled(getattr(self.connection, "terminate", self.connection.close)())
-            raise
+        """Keeps the callback for this row from committing anything after a rollback, and sets `ending`."""
 
     async def savepoint(self) -> None:
         await self.execute("SAVEPOINT synod_barrier")
@@ -157,38 +119,63 @@ class Sqlite(Driver):
 
 
 class Psycopg(Driver):
-    has_complete_guard = False
-
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
         return await super().execute(statement.replace("?", "%s"), *parameters)
 
     @contextlib.asynccontextmanager
     async def guard(self, name: str) -> AsyncIterator[None]:
-        # The connection's `rollback` stops at the savepoint instead.
-        original = self.connection.rollback
+        connection = self.connection
+        wait = connection.wait
+        original_rollback = connection.rollback
+        supervisor = Supervisor(lambda: has_transaction(connection))
+
+        def running(operation: object) -> AbstractContextManager[None]:
+            supervisor.has_failed = connection.info.transaction_status.name == "INERROR"
+            return supervisor.running(psycopg_sql(operation, connection))
+
+        def wait_blocking(operation: object, *arguments: object, **named: object) -> object:
+            with running(operation):
+                return wait(operation, *arguments, **named)
+
+        async def wait_async(operation: object, *arguments: object, **named: object) -> object:
+            with running(operation):
+                return await wait(operation, *arguments, **named)
 
         async def rollback() -> None:
+            """Stops at the savepoint, unless the callback has ended its transaction."""
             if not await self.undo():
-                await settled(original())
+                await settled(original_rollback())
 
-        is_async = inspect.iscoroutinefunction(original)
-        self.connection.rollback = rollback if is_async else lambda: run(rollback())
+        is_async = inspect.iscoroutinefunction(wait)
+        connection.wait = wait_async if is_async else wait_blocking
+        connection.rollback = rollback if is_async else lambda: run(rollback())
         try:
             yield
         finally:
-            del self.connection.rollback
+            self.ending = supervisor.ending
+            del connection.wait, connection.rollback
 
 
 class Asyncpg(Database):
-    """It has no `rollback` to guard, and a transaction inside another one is a savepoint."""
-
-    has_complete_guard = False
-
     async def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
         return [tuple(row) for row in await self.connection.fetch(numbered(statement, "$"), *parameters)]
 
     async def in_transaction(self) -> bool:
         return has_transaction(self.connection)
+
+    @contextlib.asynccontextmanager
+    async def guard(self, name: str) -> AsyncIterator[None]:
+        # A pool lends its connections behind a proxy.
+        native = getattr(self.connection, "_con", self.connection)
+        protocol = native._protocol
+        supervisor = Supervisor(protocol.is_in_transaction)
+        native._protocol = AsyncpgProtocol(protocol, supervisor)
+        try:
+            yield
+        finally:
+            self.ending = supervisor.ending
+            # A connection that has been closed meanwhile has none.
+            native._protocol = native._protocol and protocol
 
 
 class SqlAlchemy(Database):
@@ -242,6 +229,9 @@ class SqlAlchemy(Database):
                     self.ending = "rollback"
             if self.ending == "rollback" or rolls_back(statement):
                 raise RuntimeError(ROLLED_BACK)
+            if self.ending is None and commits(statement):
+                # This raises in a failed transaction, which the commit would roll back without an error.
+                core.execute(pending, {"name": name}).all()
 
         with contextlib.ExitStack() as listeners:
 
@@ -316,11 +306,6 @@ def has_transaction(native: Any) -> bool:
     if hasattr(native, "is_in_transaction"):
         return bool(native.is_in_transaction())
     return bool(native.info.transaction_status)
-
-
-def rolls_back(statements: str) -> bool:
-    """True if SQL would roll back the whole transaction, and not only to a savepoint."""
-    return bool(ROLLBACK.search(COMMENT_OR_LITERAL.sub(" ", statements)))
 
 
 def numbered(statement: str, prefix: str) -> str:
