@@ -604,9 +604,10 @@ class Sagas(Case):
         saga_id, key = start()
         self.db.complete_step(key, {"parcel": 7})
         self.assertEqual(self.db.wait_for_saga(saga_id).outputs, {"ship": {"parcel": 7}})
-        saga_id, key = start()
-        self.db.decline_step(key, "sold out")
-        self.assertIn("sold out", self.db.wait_for_saga(saga_id).why)
+        for stored in (False, True):
+            saga_id, key = start()
+            self.db.decline_step(key, "sold out", stored=stored)
+            self.assertIn("sold out", self.db.wait_for_saga(saga_id).why)
 
 
 class Locks(Case):

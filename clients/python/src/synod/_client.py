@@ -187,9 +187,12 @@ class AsyncClient(AsyncKeys):
         """Reports the success of a request that a service has accepted with 202, by its `Idempotency-Key`."""
         await self._report({"key": key, "output": output})
 
-    async def decline_step(self, key: str, why: str) -> None:
-        """Reports that such a request has had no effect, and never will."""
-        await self._report({"key": key, "refused": why})
+    async def decline_step(self, key: str, why: str, *, stored: bool = False) -> None:
+        """Reports that such a request has had no effect, and never will.
+
+        Pass `stored=True` if the service has stored that for the key, so that it holds for all attempts.
+        """
+        await self._report({"key": key, "refused": why} | ({"stored": True} if stored else {}))
 
     def lock(
         self,

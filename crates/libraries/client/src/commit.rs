@@ -16,7 +16,8 @@ use tokio::time::Instant;
 /// Transactions.
 impl Client {
     /// Runs a function as a strictly serializable transaction, and returns its result. After a conflict the
-    /// function runs again, so it must have no other effects.
+    /// function runs again, so it must have no other effects. If an external participant is slow to
+    /// acknowledge the commit, this returns anyway, and logs a warning through `tracing`.
     ///
     /// # Errors
     /// Any error of the function, which then writes nothing. Also [`Error::Aborted`], [`Error::Conflict`],
@@ -159,7 +160,10 @@ impl Client {
         let outcome: TransactionOutcome =
             self.call_until(&request, deadline).await.map_err(conflict_if_too_old)?;
         match outcome.decision {
-            Decision::Commit => Ok(result),
+            Decision::Commit => {
+                warn_if_unacknowledged(&outcome);
+                Ok(result)
+            }
             Decision::Abort => Err(aborted(outcome).into()),
         }
     }
@@ -221,10 +225,18 @@ fn encode<T: Serialize + DeserializeOwned>(result: &T) -> Result<Value> {
     Ok(json)
 }
 
+fn warn_if_unacknowledged(outcome: &TransactionOutcome) {
+    if !outcome.unacknowledged.is_empty() {
+        let participants = outcome.unacknowledged.join(", ");
+        tracing::warn!("a transaction has committed, but readers of {participants} may not see it yet");
+    }
+}
+
 fn stored_result<T: DeserializeOwned>(outcome: TransactionOutcome) -> Result<T> {
     if outcome.decision == Decision::Abort {
         return Err(aborted(outcome));
     }
+    warn_if_unacknowledged(&outcome);
     serde_json::from_value(outcome.result.unwrap_or_default()).map_err(|why| {
         Error::OrderReused(format!(
             "the order has committed with a result of another type ({why}): read it as the first call did"
