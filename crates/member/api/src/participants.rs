@@ -19,6 +19,10 @@ pub enum Registration {
         #[serde(default)]
         #[cfg_attr(feature = "schema", schemars(skip))]
         identity: String,
+        /// URL of the previous registration, whose user may own prepared transactions. The server sets it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[cfg_attr(feature = "schema", schemars(skip))]
+        former_url: Option<String>,
     },
     /// An HTTP service.
     Http {

@@ -192,7 +192,12 @@ fn form(options: &ParticipantAdd) -> Result<Registration, String> {
 
     if let Some(url) = &options.postgres {
         let url = with_password(url, password.as_deref())?;
-        return Ok(Registration::Postgres { url, member_certificate, identity: String::new() });
+        return Ok(Registration::Postgres {
+            url,
+            member_certificate,
+            identity: String::new(),
+            former_url: None,
+        });
     }
 
     if password.is_some() != options.remote_user.is_some() {

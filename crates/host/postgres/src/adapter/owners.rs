@@ -2,8 +2,8 @@
 //!
 //! Only a superuser, or the role that has prepared a transaction, can end it. The adapter takes that role if
 //! it may. Otherwise registration waits until the transactions of other users have ended. The leader may
-//! prepare more of them until it sees the new registration, so its next adapter keeps the former login.
-//! Work that is still running then is not prepared.
+//! prepare more of them until it sees the new registration, so that keeps the former login, also for
+//! the next leader. Work that is still running then is not prepared.
 
 use super::marks::Name;
 use super::session::{Session, failure_of};

@@ -93,7 +93,8 @@ impl Postgres {
         let user = self.sessions.login().user;
         *lock(&self.shared.user) = Some(user.clone());
         let logins = std::iter::once(old.sessions.login()).chain(old.former_logins.iter().cloned());
-        self.former_logins = logins.filter(|login| login.user != user).take(FORMER_LOGINS_MAX).collect();
+        self.former_logins.extend(logins.filter(|login| login.user != user));
+        self.former_logins.truncate(FORMER_LOGINS_MAX);
     }
 
     /// Returns a text that identifies the database at any address, also on a standby that has taken over.

@@ -27,11 +27,14 @@ fn public_description(description: &Bytes) -> Bytes {
         return registration::lacks_credentials(description).map_or_else(Bytes::new, |_| description.clone());
     };
     let had_credentials = match &mut registration {
-        Registration::Postgres { url, .. } if may_have_password(url) => {
-            *url = address_of(url).unwrap_or_default();
-            true
+        Registration::Postgres { url, former_url, .. } => {
+            *former_url = None;
+            let had_password = may_have_password(url);
+            if had_password {
+                *url = address_of(url).unwrap_or_default();
+            }
+            had_password
         }
-        Registration::Postgres { .. } => false,
         Registration::Http { headers, private_key, .. } => {
             headers.values_mut().for_each(String::clear);
             private_key.take().is_some() || !headers.is_empty()
@@ -101,6 +104,7 @@ mod tests {
     fn a_participant_without_a_credential_stays_usable() {
         for registration in [
             json!({"kind": "postgres", "url": "postgres://ann@db:5432/shop?host=%2Ftmp"}),
+            json!({"kind": "postgres", "url": "postgres://ann@db", "former-url": "postgres://bob:SECRET@db"}),
             json!({"kind": "http", "url": "http://a"}),
             json!({"kind": "cluster", "endpoints": [], "keyspace": "k", "reply-token": "SECRET"}),
         ] {

@@ -101,8 +101,11 @@ impl Databases {
             return Some(Arc::clone(&known.adapter));
         }
         let new = registration::of(external)?;
-        let Registration::Postgres { url, member_certificate, .. } = &new else { return None };
+        let Registration::Postgres { url, member_certificate, former_url, .. } = &new else { return None };
         let mut adapter = database(url, id, *member_certificate).ok()?;
+        if let Some(former) = former_url.as_ref().and_then(|url| database(url, id, false).ok()) {
+            adapter.continue_from(&former);
+        }
         if let Some(known) = self.databases.get(&id)
             && serde_json::from_slice(&known.description)
                 .is_ok_and(|old| registration::is_same_system(&old, &new))

@@ -101,7 +101,7 @@ async fn identify(mut requested: Registration) -> Result<Registration, QueryErro
     }
     let credentials = registration::credentials(&requested);
     match &mut requested {
-        Registration::Postgres { url, member_certificate, identity } => {
+        Registration::Postgres { url, member_certificate, identity, .. } => {
             *identity = database(url, NodeId(0), *member_certificate)?.identity().await?;
         }
         Registration::Cluster { endpoints, keyspace, found, .. } => {

@@ -9,6 +9,7 @@ use super::databases::{Ledger, payment};
 use super::pair::first;
 use super::*;
 use crate::common::processes::Processes;
+use crate::external::database::{PASSWORD, Server};
 use crate::external::proxy::Cut;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -110,7 +111,7 @@ fn a_transaction_with_a_database_ends_after_a_restart_of_all_members() {
     let mut cluster = Processes::start("raft", 3);
     let endpoints = cluster.endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
-    let form = json!({"kind": "postgres", "url": crate::external::database::Server::url_at(wire.proxy.port(), "bank")});
+    let form = json!({"kind": "postgres", "url": Server::url_at(wire.proxy.port(), "bank")});
     let made = surely(&endpoints[0], "PUT", "/v1/participants/ledger", &form);
     assert_eq!(made.status, 201, "{made:?}");
     for (at, balance) in [("COMMIT PREPARED", 999), ("PREPARE TRANSACTION", 999)] {
@@ -129,4 +130,42 @@ fn a_transaction_with_a_database_ends_after_a_restart_of_all_members() {
         assert_eq!(ledger.balance(), balance, "{at}");
     }
     assert_eq!(value(&endpoints[cluster.lead()], "bank1", "x"), "101");
+}
+
+#[test]
+fn what_the_former_user_of_a_database_has_prepared_ends_after_a_restart_of_all_members() {
+    let ledger = Ledger::open();
+    let wire = Wire::to(ledger.server.port());
+    let mut cluster = Processes::start("raft", 1);
+    let endpoint = cluster.endpoints().remove(0);
+    bank(&endpoint, "bank1", &["x"]);
+    let register = |user: &str| {
+        let url = Server::url_at(wire.proxy.port(), "bank").replace("keeper", user);
+        surely(&endpoint, "PUT", "/v1/participants/ledger", &json!({"kind": "postgres", "url": url})).status
+    };
+    assert_eq!(register("keeper"), 201);
+    ledger.execute(&format!(
+        "CREATE USER blue PASSWORD '{PASSWORD}'; CREATE USER green PASSWORD '{PASSWORD}';
+         GRANT ALL ON ALL TABLES IN SCHEMA public TO blue, green"
+    ));
+    assert_eq!(register("blue"), 200);
+
+    let (client, still) = until("the transaction is prepared", || {
+        let still = wire.proxy.stop(Cut::AfterAnswer, "PREPARE TRANSACTION");
+        let endpoint = endpoint.clone();
+        let client =
+            std::thread::spawn(move || exchange_json(&endpoint, "POST", "/v1/transactions", &payment(1)));
+        first(&still.stands, || client.is_finished())?;
+        Some((client, still))
+    });
+    let next = "SELECT regexp_replace(gid, '\\.', '.9') FROM pg_prepared_xacts";
+    let unfinished = ledger.text(next).expect("an id");
+    drop(still);
+    client.join().expect("no panic");
+    assert_eq!(register("green"), 200);
+
+    // The old leader's last statement arrives.
+    cluster.restart_all();
+    ledger.execute(&format!("SET ROLE blue; BEGIN; PREPARE TRANSACTION '{unfinished}'"));
+    until("nothing is prepared", || (ledger.in_doubt() == 0).then_some(()));
 }

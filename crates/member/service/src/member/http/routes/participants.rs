@@ -8,6 +8,7 @@ use synod_api::participants::{Participant, ParticipantKind, ParticipantList, Reg
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::{Command, ExternalParticipant, Limit, NAME_BYTES_MAX};
 use synod_protocols::NodeId;
+use synod_replica::Versions;
 
 const SYNTAX: &str = concat!(
     r#"{"kind":"postgres","url":"postgres://USER:PASSWORD@HOST:PORT/DATABASE"} or "#,
@@ -130,6 +131,19 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
         *reply_token = match same.as_ref().and_then(registration::reply_token) {
             Some(earlier) => earlier.to_owned(),
             None => format!("{REPLY_SCHEME}{:016x}{:016x}", cx.env.random(), cx.env.random()),
+        };
+    }
+    if let Registration::Postgres { url, former_url, .. } = &mut new {
+        // The leader prepares as the old user until it has applied this change. If it fails then, its successor
+        // needs that login. Members of the first release could not read the field.
+        let address = |url: &str| cx.env.redact_database_url(url);
+        *former_url = match same {
+            Some(Registration::Postgres { url: ref old, .. })
+                if address(old) != address(url) && cx.replica.version() >= Versions::SECOND =>
+            {
+                Some(old.clone())
+            }
+            _ => None,
         };
     }
     let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
