@@ -31,6 +31,9 @@ pub struct Transaction {
     pub at: Option<Version>,
     /// Key or order under which its outcome is stored.
     pub key: Option<IdempotencyKey>,
+    /// Other [ids](IdempotencyKey::id) under which an earlier attempt may have stored its outcome. The caller
+    /// has not found one in this group, but the transaction's home may be another.
+    pub former_ids: Vec<Bytes>,
     /// The [condition](synod_replica::model::DataModel::guard) of a sequencer. Empty without one.
     pub guard: Bytes,
     /// Name of the user or the host that other groups charge for their part of the work. Empty if unknown.
@@ -46,6 +49,7 @@ impl Transaction {
             timeout,
             at: None,
             key: None,
+            former_ids: Vec::new(),
             guard: Bytes::new(),
             client: String::new(),
         }

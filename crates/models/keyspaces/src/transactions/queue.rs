@@ -67,6 +67,8 @@ pub(super) struct Routing {
     pub(super) planned: Route,
     /// The key whose owner decides it; `None` for the first group.
     pub(super) anchor: Option<(KeyspaceId, String)>,
+    /// See [`Transaction::former_ids`](super::Transaction::former_ids).
+    pub(super) former_ids: Vec<Bytes>,
     /// Its work by group, with the placement for which that holds.
     pub(super) divided: Option<(Version, Parts)>,
     pub(super) gathering: Option<Gathering>,
@@ -116,6 +118,7 @@ impl Job {
         let claims = Claims(work.keys.iter().map(|(id, ops)| (*id, Footprint::of(ops))).collect());
         let routing = Routing {
             arrival: Version(0),
+            former_ids: Vec::new(),
             planned: work.route,
             anchor: None,
             divided: None,

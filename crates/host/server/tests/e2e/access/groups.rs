@@ -124,6 +124,30 @@ fn a_token_of_any_group_works_in_all_until_the_password_changes() {
 }
 
 #[test]
+fn a_retry_finds_its_outcome_in_another_group_after_authentication_was_enabled_or_disabled() {
+    let (_clusters, endpoints) = crate::groups::divided_with::<2>(|_| ());
+    let root = As::root(&endpoints[0]);
+    let work = json!([{"add": {"key": "z", "by": 1}}]);
+    let body = json!({"branches": [{"participant": "bank", "work": work}]}).to_string();
+    let add = |client: &As, key: &str| {
+        let headers = [client.headers(), vec![("idempotency-key", key)]].concat();
+        until("it is decided", || {
+            let answer = ask(&client.endpoint, "POST", "/v1/transactions", &headers, &body);
+            (answer.status == 200).then(|| answer.json()["transaction"].take())
+        })
+    };
+    let [_, before] = crate::groups::balances(&endpoints[0]);
+
+    let anonymous = add(&root.nobody(), "one");
+    root.change("AuthEnable", &pb::AuthEnableRequest {});
+    assert_eq!(add(&root, "one"), anonymous);
+    let logged_in = add(&root, "two");
+    root.change("AuthDisable", &pb::AuthDisableRequest::default());
+    assert_eq!(add(&root.nobody(), "two"), logged_in);
+    assert_eq!(crate::groups::balances(&endpoints[0])[1], before + 2);
+}
+
+#[test]
 fn only_a_cluster_that_has_joined_gets_the_users() {
     let (_first, root) = single();
     let (_a, open) = Cluster::start(1).with_endpoints();

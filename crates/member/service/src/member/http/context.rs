@@ -19,7 +19,7 @@ use synod_keyspaces::transactions::{self, HostError, TrialError};
 use synod_keyspaces::{IdempotencyKey, Receipt};
 use synod_locks::Sequencer;
 use synod_protocols::Time;
-use synod_replica::ClientError;
+use synod_replica::{ClientError, Versions};
 
 /// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their
 /// own.
@@ -126,6 +126,15 @@ impl<'a> Context<'a, '_> {
             }
         }
         Ok(Some(own))
+    }
+
+    /// Returns the ids of the idempotency key for all former users, if another group may have its outcome.
+    pub(super) fn former_ids(&self) -> Result<Vec<Bytes>, ApiError> {
+        if self.state().keyspaces().membership().is_none() || self.replica.version() < Versions::SECOND {
+            return Ok(Vec::new());
+        }
+        let keys = self.former_users().into_iter().map(|user| self.request.idempotency_key(&user));
+        keys.filter_map(Result::transpose).map(|key| Ok(key?.id)).collect()
     }
 
     /// Returns the [guard](Sequencer::guard) of the sequencer on which a change depends. Empty without one.

@@ -195,13 +195,10 @@ impl TransactionHost {
             Message::Commit { space, is_for_coordinator, version, message, client } => {
                 self.on_commit_message((from, space), is_for_coordinator, version, (message, client), context)
             }
-            Message::Forward { id, branches, route, guard, key, timeout_ms, client } => self.on_forward(
-                (from, id),
-                (branches, route, guard),
-                (key, client),
-                Duration::from_millis(timeout_ms),
-                context,
-            ),
+            Message::Forward { job } => self.on_forward(from, job, Vec::new(), context),
+            Message::ForwardWithFormerIds { job, former_ids } => {
+                self.on_forward(from, job, former_ids, context)
+            }
             Message::Check { txn, guard } => self.check(guard, Check::Vote(from, txn), context),
             Message::Checked { txn, is_valid } => self.vote_for_locks(txn, is_valid),
             Message::Read { id, part } => self.on_read((from, id), part, context),

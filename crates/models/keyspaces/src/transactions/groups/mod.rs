@@ -51,7 +51,8 @@ impl Envelope {
             Message::Commit { space, message: commit::Message::Prepare { txn, .. }, .. } => {
                 (*space, *txn).to_bytes()
             }
-            Message::Forward { id, .. } | Message::Answer { id, .. } => id.to_bytes(),
+            Message::Forward { job } | Message::ForwardWithFormerIds { job, .. } => job.id.to_bytes(),
+            Message::Answer { id, .. } => id.to_bytes(),
             Message::Chunk { chunk } => (chunk.id, chunk.from.clone()).to_bytes(),
             Message::Receipts { batch } => batch.from.to_bytes(),
             _ => return None,
@@ -74,15 +75,13 @@ pub(super) enum Message {
         message: commit::Message,
         client: String,
     },
-    /// A whole transaction, for its home.
     Forward {
-        id: RequestId,
-        branches: Branches,
-        route: Route,
-        guard: Bytes,
-        key: IdempotencyKey,
-        timeout_ms: u64,
-        client: String,
+        job: Forwarded,
+    },
+    /// The same with [former ids](super::Transaction::former_ids), from cluster version 4 on.
+    ForwardWithFormerIds {
+        job: Forwarded,
+        former_ids: Vec<Bytes>,
     },
     Read {
         id: RequestId,
@@ -127,7 +126,7 @@ pub(super) enum Message {
 wire_format!(enum Message {
     1 => Layout { layout },
     2 => Commit { space, is_for_coordinator, version, message, client },
-    3 => Forward { id, branches, route, guard, key, timeout_ms, client },
+    3 => Forward { job },
     4 => Read { id, part },
     5 => Answer { id, version, result },
     6 => Fetch { fetch },
@@ -135,10 +134,25 @@ wire_format!(enum Message {
     8 => Report { report },
     9 => Collect { position },
     10 => Receipts { batch },
+    11 => ForwardWithFormerIds { job, former_ids },
     30 => Heartbeat { trouble },
     126 => Check { txn, guard },
     127 => Checked { txn, is_valid },
 });
+
+/// A whole transaction, for its home.
+#[derive(Clone, Debug)]
+pub(super) struct Forwarded {
+    id: RequestId,
+    branches: Branches,
+    route: Route,
+    guard: Bytes,
+    key: IdempotencyKey,
+    timeout_ms: u64,
+    client: String,
+}
+
+wire_format!(struct Forwarded { id, branches, route, guard, key, timeout_ms, client });
 
 /// Reason why a group cannot take part in transactions with other groups now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -314,7 +328,7 @@ impl Describe for Envelope {
         match &self.message {
             Message::Layout { .. } => "Layout",
             Message::Commit { message, .. } => message.name(),
-            Message::Forward { .. } => "Forward",
+            Message::Forward { .. } | Message::ForwardWithFormerIds { .. } => "Forward",
             Message::Read { .. } => "Read",
             Message::Answer { .. } => "Answer",
             Message::Check { .. } => "Check",
@@ -332,7 +346,9 @@ impl Describe for Envelope {
         match &self.message {
             Message::Commit { message, version, .. } => format!("{}, version {version}", message.detail()),
             Message::Read { part, .. } => format!("version {}", part.at),
-            Message::Forward { id, .. } | Message::Answer { id, .. } => format!("request {}", id.job),
+            Message::Forward { job: Forwarded { id, .. } }
+            | Message::ForwardWithFormerIds { job: Forwarded { id, .. }, .. }
+            | Message::Answer { id, .. } => format!("request {}", id.job),
             _ => format!("layout {}", self.layout),
         }
     }

@@ -36,11 +36,12 @@ impl TransactionHost {
     pub(super) fn begin_transaction(
         &mut self,
         ticket: Ticket,
-        asked: Transaction,
+        mut asked: Transaction,
         is_page: bool,
         context: &mut Context<'_>,
     ) -> Result<(), HostError> {
         let key = asked.key.clone();
+        let former_ids = std::mem::take(&mut asked.former_ids);
         let at = asked.at;
         let client = asked.client.clone();
         let is_order = asked.is_order();
@@ -64,6 +65,7 @@ impl TransactionHost {
         let mut job = Job::new(context.now, owner, work, (at, timeout));
         job.client = client;
         (job.routing.anchor, job.routing.is_page) = (anchor, is_page);
+        job.routing.former_ids = former_ids;
         self.enqueue(job, context);
         Ok(())
     }

@@ -66,6 +66,7 @@ routes!(
             timeout: body.timeout_ms.map_or(TIMEOUT, Duration::from_millis),
             at: body.at.as_deref().map(version).transpose()?,
             key: orders::key_of(cx, body.order.as_ref(), |_| Ok(false))?,
+            former_ids: cx.former_ids()?,
             guard: cx.guard()?,
             client: cx.client().to_string(),
         };

@@ -6,11 +6,11 @@
 
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{LOCKS, Parts, participant_in};
-use crate::transactions::groups::{Message, Rejection, RequestId};
+use crate::transactions::groups::{Forwarded, Message, Rejection, RequestId};
 use crate::transactions::interface::{HostError, Problem};
 use crate::transactions::plan::Planned;
 use crate::transactions::queue::{Job, Owner, Recipient};
-use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Limit, Membership, Outcome, Route, Version};
+use crate::{GroupId, IdempotencyKey, KeyspaceId, Limit, Membership, Outcome, Receipt, Route, Version};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Refusal};
@@ -25,6 +25,10 @@ impl TransactionHost {
     pub(in crate::transactions) fn route(&mut self, id: Ticket, context: &mut Context<'_>) -> bool {
         let Some(membership) = context.state.membership() else { return true };
         let mut job = self.queue.waiting.remove(&id).expect("the job waits");
+        if let Some(outcome) = former_outcome(&job, context) {
+            self.finish(job, outcome, context);
+            return false;
+        }
         let is_late = job.deadline() <= context.now;
         let is_divided = context.state.division().is_some();
         let may_start = match home(&job, membership) {
@@ -136,11 +140,13 @@ impl TransactionHost {
         job.not_before = job.deadline().min(context.now + RETRY);
         let guard = job.work.guard.clone();
         let client = job.client.clone();
-        self.send(
-            home,
-            Message::Forward { id: request, branches, route, guard, key, timeout_ms, client },
-            context,
-        );
+        let former_ids = job.routing.former_ids.clone();
+        let job = Forwarded { id: request, branches, route, guard, key, timeout_ms, client };
+        let message = match former_ids.is_empty() {
+            true => Message::Forward { job },
+            false => Message::ForwardWithFormerIds { job, former_ids },
+        };
+        self.send(home, message, context);
     }
 
     /// Returns the version that this group is expected to have after some time.
@@ -155,17 +161,18 @@ impl TransactionHost {
 
     pub(super) fn on_forward(
         &mut self,
-        (from, id): (GroupId, RequestId),
-        (branches, route, guard): (Branches, Route, Bytes),
-        (key, client): (IdempotencyKey, String),
-        timeout: Duration,
+        from: GroupId,
+        Forwarded { id, branches, route, guard, key, timeout_ms, client }: Forwarded,
+        former_ids: Vec<Bytes>,
         context: &mut Context<'_>,
     ) {
+        let timeout = Duration::from_millis(timeout_ms);
         // The log would refuse a late commit too, but that would restart the coordinator.
         if !key.is_valid_at(self.version_after(timeout, context)) {
             return self.answer((from, id), Err(HostError::UnknownOutcome), context);
         }
-        if !self.keys.insert(key.id.clone()) {
+        // The sender repeats its message until the earlier attempt has ended.
+        if former_ids.iter().any(|id| self.keys.contains(id)) || !self.keys.insert(key.id.clone()) {
             return;
         }
         let refusal = branches.iter().filter(|_| self.groups.is_full).find_map(|(space, ops)| {
@@ -179,6 +186,7 @@ impl TransactionHost {
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
         let mut job = Job::new(context.now, owner, work, (None, timeout.min(self.limits.timeout_max)));
         job.routing.anchor = anchor;
+        job.routing.former_ids = former_ids;
         job.client = client;
         let Some(why) = refusal else { return self.try_job(job, context) };
         let id = self.next_ticket();
@@ -249,6 +257,17 @@ impl TransactionHost {
 fn home(job: &Job, membership: &Membership) -> GroupId {
     let owner = |(space, key): &(KeyspaceId, String)| membership.layout.owner(*space, key.as_bytes());
     job.routing.anchor.as_ref().map_or(GroupId::FIRST, owner)
+}
+
+/// Returns the outcome that an earlier attempt has stored under a former id.
+fn former_outcome(job: &Job, context: &Context<'_>) -> Option<Outcome> {
+    let request = &job.key()?.request;
+    job.routing.former_ids.iter().find_map(|id| {
+        match context.state.receipt(&IdempotencyKey::new(id.clone(), request.clone())) {
+            Ok(Some(Receipt::Transaction { outcome })) => Some(outcome),
+            _ => None,
+        }
+    })
 }
 
 /// True if a keyspace of the job is gone. Its anchor then no longer leads to its receipt.

@@ -95,7 +95,8 @@ pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyW
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
     let key = cx.idempotency_key()?;
-    let transaction = Transaction { key, guard: cx.guard()?, ..transaction(cx, space, work) };
+    let transaction =
+        Transaction { key, former_ids: cx.former_ids()?, guard: cx.guard()?, ..transaction(cx, space, work) };
     cx.require_leader()?;
     cx.require_fresh_state()?;
 
