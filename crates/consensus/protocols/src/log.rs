@@ -567,6 +567,12 @@ pub trait ReplicatedLog:
     /// after its first position.
     fn span(record: &Self::Record) -> Option<(Index, Index)>;
 
+    /// Returns the epoch at which a lost cluster is continued. It is not below `epoch`, and exceeds those that
+    /// the lost cluster has reached in fewer than `elections` elections since its beginning.
+    fn later_epoch(epoch: Epoch, elections: u64) -> Epoch {
+        epoch.max(Epoch(elections))
+    }
+
     /// Encodes a membership with `member` as the only member, for a new cluster made from the state of a lost
     /// one.
     ///

@@ -34,6 +34,7 @@ struct Functions {
     decode_message: fn(&mut Reader) -> Result<AnyMessage, DecodeError>,
     decode_record: fn(&mut Reader) -> Result<AnyRecord, DecodeError>,
     alone: fn(&SnapshotPoint, &[NodeId], NodeId, Bytes) -> Bytes,
+    later_epoch: fn(Epoch, u64) -> Epoch,
     member_ids: fn(&SnapshotPoint, &[NodeId]) -> MemberIds,
 }
 
@@ -51,6 +52,7 @@ impl LogProtocol {
                     decode_message: |input| P::Message::decode(input).map(AnyMessage::new),
                     decode_record: |input| P::Record::decode(input).map(AnyRecord::new::<P>),
                     alone: P::alone,
+                    later_epoch: P::later_epoch,
                     member_ids: P::member_ids,
                 }
             },
@@ -103,6 +105,11 @@ impl LogProtocol {
         out: &mut LogEffects,
     ) -> Box<dyn AnyLog> {
         (self.0.recover)(config, from, base, now, out)
+    }
+
+    /// See [`ReplicatedLog::later_epoch`].
+    pub fn later_epoch(self, epoch: Epoch, elections: u64) -> Epoch {
+        (self.0.later_epoch)(epoch, elections)
     }
 
     /// See [`ReplicatedLog::alone`].

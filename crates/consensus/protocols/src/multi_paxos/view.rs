@@ -4,6 +4,7 @@ use super::membership::Membership;
 use super::progress::Sending;
 use super::state::{Participation, State};
 use super::{Config, MultiPaxos, Record};
+use crate::ballot::Ballot;
 use crate::fingerprint::Fingerprint;
 use crate::log::{
     Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
@@ -22,6 +23,10 @@ impl ReplicatedLog for MultiPaxos {
 
     fn config(common: LogConfig) -> Config {
         Config { common }
+    }
+
+    fn later_epoch(epoch: Epoch, elections: u64) -> Epoch {
+        epoch.max(Ballot { round: elections, ..Ballot::from(epoch) }.epoch())
     }
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {

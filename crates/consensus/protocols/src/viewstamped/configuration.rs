@@ -43,7 +43,8 @@ impl Configuration {
     /// member is left whose views could be confused with the new ones.
     pub(super) fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {
         let last = Epochs::of(Some(point), Configuration::initial(founders)).current;
-        Configuration::new(last.epoch, last.members.alone(member, context), Vec::new()).to_bytes()
+        let epoch = last.epoch.max(ViewNumber(point.epoch.0).epoch_number());
+        Configuration::new(epoch, last.members.alone(member, context), Vec::new()).to_bytes()
     }
 
     /// Returns the ids of the members at a snapshot point.

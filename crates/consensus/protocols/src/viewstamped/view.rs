@@ -2,6 +2,7 @@
 
 use super::configuration::Configuration;
 use super::progress::Sending;
+use super::record::{EpochNumber, VIEWS, ViewNumber};
 use super::view_change::Campaign;
 use super::{Config, Participation, Record, Status, Viewstamped};
 use crate::fingerprint::Fingerprint;
@@ -21,6 +22,13 @@ impl ReplicatedLog for Viewstamped {
 
     fn config(common: LogConfig) -> Config {
         Config { common }
+    }
+
+    fn later_epoch(epoch: Epoch, elections: u64) -> Epoch {
+        /// Number of lost reconfigurations that it allows for. Too few epoch-numbers exist to follow a clock.
+        const RECONFIGURATIONS: u64 = 64;
+        let epoch_number = EpochNumber(ViewNumber(epoch.0).epoch_number().0 + RECONFIGURATIONS);
+        ViewNumber::of(epoch_number, elections.clamp(1, VIEWS / 2)).epoch()
     }
 
     fn alone(point: &SnapshotPoint, founders: &[NodeId], member: NodeId, context: Bytes) -> Bytes {

@@ -79,7 +79,8 @@ pub enum BootstrapError {
 /// unfinished work of the old cluster.
 ///
 /// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
-/// id that its causal and eventual keyspaces know. They may have heard of a new member before the log.
+/// id that its causal and eventual keyspaces know. They may have heard of a new member before the log. The
+/// new `secret` keeps the holders of the backup from signing logins.
 ///
 /// # Errors
 /// [`BootstrapError`].
@@ -88,7 +89,7 @@ pub fn restore(
     machine: &mut Machine,
     (old, mut metadata): (&Charter, Metadata),
     highest: NodeId,
-    new: NewCluster,
+    (new, secret): (NewCluster, Secret),
     skip: Skip,
 ) -> Result<(Identity, Unfinished), BootstrapError> {
     machine.reset_checksum()?;
@@ -101,6 +102,7 @@ pub fn restore(
         machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
         position = next;
     }
+    machine.keyspaces_mut().replace_secret(secret);
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine, &metadata)?;
     let [only] = &new.members[..] else {
@@ -163,6 +165,8 @@ pub fn recover(
         salvage.finish(member.to_context(), |machine, metadata| {
             skip.suspend_sagas(machine, &old.charter, metadata)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
+            // Patroni takes a member with the same cluster id and a lower term for a stale one.
+            metadata.epoch = protocol.later_epoch(metadata.epoch, skip.clock.as_secs());
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
             machine.keyspaces_mut().withhold_lost_aborts(coordinator_of(old.charter.cluster), skipped)?;
             let pending = PendingRecovery { intact_until, without: omitted.groups.clone() };

@@ -145,8 +145,13 @@ impl Etcd {
         let new =
             NewCluster { id: ClusterId(rng.next()), name: "restored".to_owned(), members: vec![member] };
         let old = (&backup.charter, backup.metadata.clone());
+        let secret = Secret([new.id.0, 0]);
+        let new = (new, secret);
         let (identity, _) = decisions::restore(cluster.protocol, &mut machine, old, NodeId(0), new, skip)?;
         backup.compare(&machine, skip.bump.is_none())?;
+        if machine.registry().secret() != Some(secret) {
+            return Err("a backup can sign logins for the restored cluster".into());
+        }
         if backup.revision < self.mvcc.checker.observed.current {
             cluster.run.reach(situations::RESTORED_WITH_LOSS);
         }
@@ -211,6 +216,10 @@ impl Etcd {
                 < cluster.machines_of(0).last().map_or(0, |last| cluster.node(last).id.0)
         {
             return Err("a recovered cluster repeats log indexes or member ids".into());
+        }
+        let running = cluster.machines_of(0).filter_map(|machine| cluster.node(machine).replica());
+        if running.map(|old| old.log_status().epoch).max() >= Some(replica.log_status().epoch) {
+            return Err("a recovered cluster repeats epochs".into());
         }
         match replica.machine().registry().secret() == Some(secret) {
             true => Ok(()),
