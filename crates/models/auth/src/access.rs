@@ -7,7 +7,7 @@ use crate::proto::{Permission, Role, Scope, User};
 use std::borrow::Cow;
 
 /// Scope and name of the permissions that count for a check.
-type Subject<'a> = (Scope, &'a str);
+pub(crate) type Subject<'a> = (Scope, &'a str);
 
 const STORE: Subject<'_> = (Scope::Store, "");
 
@@ -30,9 +30,7 @@ impl Auth {
         scope: Scope,
         access: Option<Type>,
     ) -> Result<(), AuthError> {
-        let fits =
-            |has: &Permission| has.scope == scope as i32 && access.is_none_or(|access| grants(has, access));
-        self.check_with(user, |user| self.permissions(user).any(fits))
+        self.check_with(user, |user| self.grants_of(user).has_scope(scope, access))
     }
 
     /// Checks if a user has any permission for the participant or keyspace with this name.
@@ -40,7 +38,7 @@ impl Auth {
     /// # Errors
     /// The request has no user, or the user lacks the permission.
     pub fn check_named(&self, user: Option<&str>, scope: Scope, name: &str) -> Result<(), AuthError> {
-        self.check_with(user, |user| self.permissions(user).any(|has| is_about(has, (scope, name))))
+        self.check_with(user, |user| self.grants_of(user).has((scope, name), None))
     }
 
     /// Checks if a user may coordinate transactions at a keyspace for the cluster with this id.
@@ -125,7 +123,7 @@ impl Auth {
         (key, range_end): (&[u8], &[u8]),
         access: Type,
     ) -> Result<(), AuthError> {
-        self.check_with(user, |user| self.covers(user, subject, Span::new(key, range_end), access))
+        self.check_with(user, |user| self.grants_of(user).covers(subject, Span::new(key, range_end), access))
     }
 
     /// Permits everything while permissions are disabled, and for the role [`ROOT`]. Otherwise `may` decides.
@@ -156,42 +154,11 @@ impl Auth {
     ) -> Result<Option<Vec<u8>>, AuthError> {
         self.check(user, STORE, (key, &[]), access)?;
         let limited = user.and_then(|name| self.users.get(name)).filter(|_| self.check_admin(user).is_err());
-        Ok(limited.and_then(|user| self.reach(user, STORE, key, access)).map(Cow::into_owned))
+        Ok(limited.and_then(|user| self.grants_of(user).reach(STORE, key, access).map(Vec::from)))
     }
 
     pub(crate) fn permissions<'a>(&'a self, user: &User) -> impl Iterator<Item = &'a Permission> {
         user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(Role::permissions)
-    }
-
-    /// True if the permissions of a user cover a range together.
-    fn covers(&self, user: &User, subject: Subject<'_>, wanted: Span<'_>, access: Type) -> bool {
-        let Span { begin, end } = wanted;
-        // A range without keys needs a permission for its beginning.
-        self.reach(user, subject, begin, access)
-            .is_none_or(|covered| *covered > *begin && end.is_some_and(|end| covered >= end))
-    }
-
-    /// Returns the first key from `begin` on that the permissions of a user do not cover, if any.
-    fn reach<'a>(
-        &'a self,
-        user: &User,
-        subject: Subject<'_>,
-        begin: &'a [u8],
-        access: Type,
-    ) -> Option<Cow<'a, [u8]>> {
-        let permissions = self.permissions(user).filter(|has| is_about(has, subject) && grants(has, access));
-        let mut granted: Vec<_> = permissions.map(|has| Span::new(&has.key, &has.range_end)).collect();
-        granted.sort_by_key(|span| span.begin);
-        let mut covered = Cow::Borrowed(begin);
-        for Span { begin: from, end: to } in granted {
-            match to {
-                _ if from > &*covered => break,
-                // This permission has no end.
-                None => return None,
-                Some(to) => covered = covered.max(to),
-            }
-        }
-        Some(covered)
     }
 }
 
@@ -205,9 +172,9 @@ pub(crate) fn grants(permission: &Permission, access: Type) -> bool {
 
 /// A range of keys.
 pub(crate) struct Span<'a> {
-    begin: &'a [u8],
+    pub(crate) begin: &'a [u8],
     /// Exclusive end, if there is one.
-    end: Option<Cow<'a, [u8]>>,
+    pub(crate) end: Option<Cow<'a, [u8]>>,
 }
 
 impl<'a> Span<'a> {

@@ -74,10 +74,7 @@ impl Auth {
     /// # Errors
     /// The request has no user, or the user lacks the permission.
     pub fn check_whole_catalog(&self, user: Option<&str>) -> Result<(), AuthError> {
-        self.check_with(user, |user| {
-            self.permissions(user)
-                .any(|has| is_about(has, (Scope::ConsulCatalog, "")) && grants(has, Type::Read))
-        })
+        self.check_with(user, |user| self.grants_of(user).has((Scope::ConsulCatalog, ""), Some(Type::Read)))
     }
 
     /// Checks if a user may read or write a service or a node.
@@ -94,7 +91,13 @@ impl Auth {
         if access == Type::Read && self.check_whole_catalog(user).is_ok() {
             return Ok(());
         }
-        self.check_with(user, |_| self.catalog_names(user.unwrap_or_default(), kind, access).contains(name))
+        let name = name.to_ascii_lowercase();
+        self.check_with(user, |user| {
+            let grants = self.grants_of(user);
+            let is_own = kind == NameKind::Service && user.name.eq_ignore_ascii_case(name.as_bytes());
+            grants.covers((Scope::ConsulCatalog, kind.word()), Span::new(name.as_bytes(), &[]), access)
+                || is_own && grants.has((Scope::ConsulCatalog, ""), Some(access))
+        })
     }
 
     /// Returns the services or nodes that a user's permissions name. An administrator needs none.

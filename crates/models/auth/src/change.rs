@@ -148,6 +148,7 @@ impl Auth {
     ) -> Result<Writes, AuthError> {
         // Only a forged revision could overflow later.
         self.settings = Settings { enabled, revision: revision.min(u64::MAX / 2), since: 0 };
+        self.cache = Default::default();
         let mut writes = vec![self.stored_settings()];
         for Role { name, key_permission, .. } in roles {
             let text = imported_name(&name, AuthError::RoleEmpty)?;

@@ -10,6 +10,7 @@ mod access;
 mod catalog;
 mod change;
 mod error;
+mod grants;
 mod login;
 mod logouts;
 mod memory;
@@ -65,6 +66,7 @@ pub struct Auth {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     logouts: BTreeMap<String, Logouts>,
+    cache: grants::Cache,
 }
 
 impl Auth {
@@ -189,5 +191,5 @@ fn stored_key(kind: u8, name: &str) -> Bytes {
 }
 
 fn has_role(user: &User, role: &str) -> bool {
-    user.roles.iter().any(|has| has == role)
+    user.roles.binary_search_by(|has| has.as_str().cmp(role)).is_ok()
 }
