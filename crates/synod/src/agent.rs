@@ -86,8 +86,8 @@ pub fn run(options: Agent) -> Done {
         data_dir: options.data_dir.unwrap_or(default_dir.into()),
         node,
         advertise: options.advertise,
-        listen: options.listen_consul,
-        dns_listen: options.listen_dns,
+        listen: without_needless_brackets(options.listen_consul),
+        dns_listen: without_needless_brackets(options.listen_dns),
         allows_unauthenticated: options.allow_unauthenticated.unwrap_or_default(),
         check_networks: options.check_networks,
         authorization: options.login.basic().map_err(|why| Failure::Usage(why.to_string()))?,
@@ -130,4 +130,9 @@ fn host_name() -> Result<String, Failure> {
 
 fn parse_network(text: &str) -> Result<IpNet, &'static str> {
     text.parse().map_err(|_| "write a network such as 172.17.0.0/16")
+}
+
+/// Accepts `[10.0.0.1]:8500` as Go does, because a manifest cannot know the family of its node's address.
+fn without_needless_brackets(address: String) -> String {
+    if address.matches(':').count() == 1 { address.replace(['[', ']'], "") } else { address }
 }

@@ -140,7 +140,8 @@ fn reachable(listen: &str) -> String {
     else {
         return listen.to_owned();
     };
-    let loopback: IpAddr =
-        if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+    // `[::]` also accepts IPv4, and many containers have no address of IPv6.
+    let is_ipv6 = address.is_ipv6() && std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+    let loopback: IpAddr = if is_ipv6 { Ipv6Addr::LOCALHOST.into() } else { Ipv4Addr::LOCALHOST.into() };
     SocketAddr::new(loopback, address.port()).to_string()
 }

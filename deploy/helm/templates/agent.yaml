@@ -40,8 +40,8 @@ spec:
             - name: SYNOD_AGENT_JOIN
               value: http{{ if .Values.tls.enabled }}s{{ end }}://{{ $name }}.{{ .Release.Namespace }}.svc:8500
             - { name: SYNOD_AGENT_DATA_DIR, value: /data }
-            - { name: SYNOD_AGENT_LISTEN_CONSUL, value: "$(SYNOD_AGENT_ADVERTISE):8500" }
-            - { name: SYNOD_AGENT_LISTEN_DNS, value: "$(SYNOD_AGENT_ADVERTISE):8600" }
+            - { name: SYNOD_AGENT_LISTEN_CONSUL, value: "[$(SYNOD_AGENT_ADVERTISE)]:8500" }
+            - { name: SYNOD_AGENT_LISTEN_DNS, value: "[$(SYNOD_AGENT_ADVERTISE)]:8600" }
             {{- if .Values.agent.allowUnauthenticated }}
             - { name: SYNOD_AGENT_ALLOW_UNAUTHENTICATED, value: "true" }
             {{- end }}

@@ -79,16 +79,16 @@ spec:
             - { name: SYNOD_PROTOCOL, value: {{ .Values.protocol }} }
             # A directory of its own, because some volumes are not empty at first.
             - { name: SYNOD_DATA_DIR, value: /data/synod }
-            - { name: SYNOD_LISTEN_CLIENTS, value: "0.0.0.0:2379" }
-            - { name: SYNOD_LISTEN_PEERS, value: "0.0.0.0:2380" }
-            - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
+            - { name: SYNOD_LISTEN_CLIENTS, value: "[::]:2379" }
+            - { name: SYNOD_LISTEN_PEERS, value: "[::]:2380" }
+            - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://[::]:2381" }
             - { name: SYNOD_PEER_SECRET_FILE, value: /peers/peer.secret }
             {{- if .Values.zookeeper.enabled }}
-            - { name: SYNOD_LISTEN_ZOOKEEPER{{ if .Values.tls.enabled }}_TLS{{ end }}, value: "0.0.0.0:2181" }
+            - { name: SYNOD_LISTEN_ZOOKEEPER{{ if .Values.tls.enabled }}_TLS{{ end }}, value: "[::]:2181" }
             {{- end }}
             {{- if .Values.consul.enabled }}
-            - { name: SYNOD_LISTEN_CONSUL, value: "0.0.0.0:8500" }
-            - { name: SYNOD_LISTEN_DNS, value: "0.0.0.0:8600" }
+            - { name: SYNOD_LISTEN_CONSUL, value: "[::]:8500" }
+            - { name: SYNOD_LISTEN_DNS, value: "[::]:8600" }
             {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: SYNOD_CERT_FILE, value: /tls/tls.crt }

@@ -23,7 +23,7 @@ use synod_replica::identity::{Identity, LogState, Origin};
 use synod_replica::{Change, Request};
 use synod_replica::{LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError, StateMachine};
 use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc as mpsc_async};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -319,12 +319,17 @@ async fn drain<S: Service>(member: &Runtime<S>, deadline: Instant) {
     let _ = timeout_at(deadline, drained).await;
 }
 
-/// Listens on an address. Also returns the actual address, which differs if the port is 0.
+/// Listens on an address. Also returns the actual address, which differs if the port is 0. `[::]` stands for
+/// all addresses, also on a machine without IPv6.
 ///
 /// # Errors
 /// [`Error::Listen`] if the address is in use, not local, or not permitted.
 pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, SocketAddr), Error> {
-    let listener = TcpListener::bind(address).await.map_err(|error| {
+    let bound = match address.strip_prefix("[::]:") {
+        Some(port) if TcpSocket::new_v6().is_err() => TcpListener::bind(format!("0.0.0.0:{port}")).await,
+        _ => TcpListener::bind(address).await,
+    };
+    let listener = bound.map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AddrInUse => {
                 "the port is in use: stop the program that uses it, or choose another port".to_owned()
