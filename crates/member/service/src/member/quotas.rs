@@ -14,6 +14,9 @@ use synod_replica::holdings::{Allotment, Holdings};
 
 /// Number of levels of a user: everybody, all users, that user, and its host.
 const LEVELS_MAX: usize = 4;
+/// Part of a capacity that only small holders may take, as a divisor. The rule alone leaves less to them with
+/// each greedy holder, and these records outlast their clients.
+const RESERVE_DIVISOR: u64 = 8;
 /// Part of its amount for which a holder must have room, as a divisor. Otherwise it is reported, so the
 /// finding begins before the refusals, and does not flap while records come and go.
 const WARNING_MARGIN_DIVISOR: u64 = 10;
@@ -164,7 +167,10 @@ impl Shared<'_> {
     fn permits(&self, levels: &[u64], wanted: u64) -> bool {
         let mut after = [0; LEVELS_MAX];
         after.iter_mut().zip(levels).for_each(|(after, held)| *after = held + wanted);
-        has_room(self.capacity, &after[..levels.len().min(LEVELS_MAX)], 0)
+        let after = &after[..levels.len().min(LEVELS_MAX)];
+        let is_small = after.get(2).or(after.last()).is_some_and(|held| *held <= self.capacity.isqrt() / 2);
+        let leaves_reserve = after[0] <= self.capacity - self.capacity / RESERVE_DIVISOR;
+        has_room(self.capacity, after, 0) && (is_small || leaves_reserve)
     }
 
     /// Returns the largest amount that the rule permits.

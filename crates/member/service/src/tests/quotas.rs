@@ -69,6 +69,14 @@ fn a_user_with_many_hosts_and_members_leaves_leases_for_others_and_is_named() {
 }
 
 #[test]
+fn hosts_that_hoard_one_after_the_other_leave_leases_for_a_modest_one() {
+    let client = Client::of(Host::with(1, |config| config.etcd.leases_max = 512));
+    let taken = [1, 2, 3, 4, 5, 6].map(|host| fill(|_| grants(&client.on_host(&format!("10.0.0.{host}")))));
+    assert_eq!(taken, [384, 64, 11, 11, 11, 11]);
+    assert_eq!(fill(|_| grants(&client.on_host("10.0.1.1"))), 11);
+}
+
+#[test]
 fn concurrent_grants_at_all_members_do_not_exceed_a_share() {
     let greedy = Client::of(cluster(3)).on_host("10.0.0.1");
     // No member has applied any of them when it admits the last.
