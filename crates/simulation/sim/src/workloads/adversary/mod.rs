@@ -7,12 +7,14 @@
 //! - A request of another user, or of another host, overtakes the backlog of an attack.
 //! - The modest clients, which read, write, watch, log in and renew a lease, are served in time. They are not
 //!   refused, and keep their connections.
+//! - One [`Large`] honest client is served completely.
 //!
-//! The first two hold under all faults. The last is about time, so it needs a script without faults and other
+//! The first two hold under all faults. The others are about time, so they need a script without faults and other
 //! clients ([`Script::for_adversary`]). Only there does the adversary write, and make several attacks at
 //! once.
 
 mod attack;
+mod large;
 mod requests;
 
 use super::rng_of;
@@ -22,6 +24,7 @@ use crate::script::units::Span;
 use crate::script::{Api, Script};
 use attack::Attack;
 use core::net::{IpAddr, SocketAddr};
+use large::Large;
 use requests::{Call, Kind, MODEST, PASSWORD, has_error, is_success};
 use std::collections::VecDeque;
 use synod_auth::{Password, Proof, ROOT};
@@ -29,7 +32,7 @@ use synod_protocols::Rng;
 use synod_service::member::sharing::PATIENCE;
 use synod_service::member::{Caller, ConnectionId, TaskId};
 
-/// Memory that all clients may hold. The budgets are one half, and the rest is for strangers and allowances.
+/// Memory that all clients may hold. The budgets are nine sixteenths, and the rest is for strangers and allowances.
 const CLIENT_BYTES_MAX: u64 = MEMORY_BYTES / 8 * 5;
 /// Maximum delay of a modest request that needs no memory, in election timeouts.
 const DELAY_ELECTIONS_MAX: u64 = 5;
@@ -69,6 +72,7 @@ situations! {
         GUESS_REFUSED = "guessed password found no turn",
         HOARDER_REFUSED = "hoarder of leases refused",
         MODEST_SERVED = "modest client served during an attack",
+        LARGE_SERVED = "large honest client served completely",
         MODEST_WAITED = "modest client served after a wait for memory",
     }
 }
@@ -83,6 +87,7 @@ pub(super) struct Adversary {
     preparing: Option<TaskId>,
     attacks: Vec<Option<Attack>>,
     clients: Vec<Modest>,
+    large: Option<Large>,
 }
 
 #[derive(Clone, Copy)]
@@ -122,9 +127,12 @@ impl Adversary {
             has_begun: false,
             logins: 0,
         };
+        let setting = Setting { is_alone, has_users };
+        let member = rng.below(script.nodes.into()) as u8;
         Adversary {
-            setting: Setting { is_alone, has_users },
-            member: rng.below(script.nodes.into()) as u8,
+            setting,
+            member,
+            large: is_alone.then(|| Large::new(setting, member, 1 + (script.seed % 3) as usize)),
             preparation: if is_alone { requests::preparation(has_users).into() } else { VecDeque::new() },
             preparing: None,
             attacks: (0..if is_alone { rng.between(1, 3) } else { 1 }).map(|_| None).collect(),
@@ -267,6 +275,8 @@ impl Workload for Adversary {
             // The modest clients log in before the first attack.
             if self.clients.iter().all(|client| client.has_begun) {
                 (0..self.attacks.len()).for_each(|slot| self.attack(cluster, slot));
+                let is_attacked = self.attacks.iter().any(Option::is_some);
+                self.large.iter_mut().filter(|_| is_attacked).for_each(|large| large.maybe_begin(cluster));
             }
         } else if self.preparing.is_none() && cluster.leader_of(0).is_some() {
             self.prepare(cluster);
@@ -276,6 +286,14 @@ impl Workload for Adversary {
     fn on_output(&mut self, cluster: &mut Cluster<'_>, _: u8, call: TaskId, output: Output) {
         if let Some(index) = self.clients.iter().position(|client| client.call == Some(call)) {
             return self.on_modest_output(cluster, index, &output);
+        }
+        if let Some(large) = self.large.as_mut().filter(|large| large.owns(call)) {
+            if let Err(what) = large.on_output(cluster, &output)
+                && self.rivals() <= RIVALS_MAX
+            {
+                cluster.violation("fairness", format!("the large client {what}, beside {}", self.describe()));
+            }
+            return;
         }
         match output {
             Output::Part(_) => {}
@@ -299,6 +317,9 @@ impl Workload for Adversary {
     }
 
     fn unfinished(&mut self, cluster: &mut Cluster<'_>) -> Option<String> {
+        if let Some(missing) = self.large.as_ref().and_then(Large::missing) {
+            return Some(format!("the large client waits for {missing} values"));
+        }
         let is_held = |member: &u8| {
             cluster.has_orphaned_memory(*member) || self.setting.is_alone && cluster.client_bytes(*member) > 0
         };

@@ -106,10 +106,10 @@ impl Kind {
             Kind::Gets => unary("KV/Txn", &txn(gets)),
             // Unknown fields make it large.
             Kind::Upload => Call { bytes: by_role(600_000, 1_500_000) as u64, ..Kind::Get.call(user, true) },
-            Kind::Watch if is_modest => watch(WatchCreateRequest { key, ..Default::default() }),
+            Kind::Watch if is_modest => watch([WatchCreateRequest { key, ..Default::default() }]),
             Kind::Watch => {
                 let RangeRequest { key, range_end, .. } = range("\0", "\0");
-                watch(WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() })
+                watch([from_the_beginning(key, range_end)])
             }
             Kind::Silence => unreachable!("it has no request"),
             Kind::ConsulGets => consul_read(Query::Txn(consul_gets), None),
@@ -239,6 +239,26 @@ pub(super) fn preparation(has_users: bool) -> Vec<Call> {
     calls
 }
 
+/// Returns the calls of the large client, each with the number of values that it must return.
+pub(super) fn large_job(batches: usize) -> Vec<(Call, usize)> {
+    const BATCH_KEYS: usize = 12;
+    let value = Bytes::from(vec![0; LARGE_BYTES]);
+    let keys = Vec::from_iter((0..batches * BATCH_KEYS).map(|at| Bytes::from(format!("bulk/{at}"))));
+    let all = range("bulk/", "bulk0");
+
+    let write =
+        |keys: &[Bytes]| unary("KV/Txn", &txn(keys.iter().map(|key| put(key.clone(), value.clone()))));
+    let mut calls = Vec::from_iter(keys.chunks(BATCH_KEYS).map(|keys| (write(keys), 0)));
+    let single = keys.iter().map(|key| from_the_beginning(key.clone(), Bytes::new()));
+    calls.extend([
+        (unary("KV/Range", &all), keys.len()),
+        (unary("KV/DeleteRange", &deletion("bulk/".into(), "bulk0".into())), 0),
+        // Two watchers get each value twice: from its put, and from its deletion.
+        (watch(single.chain([from_the_beginning(all.key, all.range_end)])), 4 * keys.len()),
+    ]);
+    calls
+}
+
 fn users() -> Vec<Call> {
     // A role with this name admits its users to ZooKeeper's port.
     let shared = "zookeeper";
@@ -289,10 +309,15 @@ fn txn(operations: impl IntoIterator<Item = TxnOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-fn watch(create: WatchCreateRequest) -> Call {
+fn from_the_beginning(key: Bytes, range_end: Bytes) -> WatchCreateRequest {
+    WatchCreateRequest { key, range_end, start_revision: 1, prev_kv: true, ..Default::default() }
+}
+
+fn watch(watchers: impl IntoIterator<Item = WatchCreateRequest>) -> Call {
     let rpc = Rpc::of("/etcdserverpb.Watch/Watch").expect("the method exists");
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    Call { frames: vec![request.encode_to_vec().into()], ..etcd::Request::new(rpc, None).into() }
+    let request = |create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let frames = watchers.into_iter().map(|create| request(create).encode_to_vec().into()).collect();
+    Call { frames, ..etcd::Request::new(rpc, None).into() }
 }
 
 fn consul_read(query: Query, blocking: Option<Blocking>) -> Call {
