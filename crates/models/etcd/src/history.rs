@@ -2,9 +2,10 @@
 //!
 //! The index of changes has the key of every change since the last compaction, in their order. A read scans
 //! it, and loads the records of the watcher's keys. So its work does not depend on the number of other keys.
-//! If the watcher's own keys have few versions, the read finds their next change there, and jumps over the
-//! changes of other keys.
+//! If the watcher's own keys have few versions, the read finds their changes there, and jumps over those of
+//! other keys.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -12,11 +13,12 @@ use bytes::Bytes;
 use crate::budget::KEY_VALUE_OVERHEAD_BYTES;
 use crate::layout::{
     Damage, Record, Span, Stamp, Version, current_key, first_change_key, split_version_key, stamp_of_change,
-    version_key,
+    unescape_version_prefix, user_key, version_key,
 };
 use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
+use crate::range::first_version_at;
 use crate::refusal::Error;
 use crate::store::{CURRENT_VALUES, INDEX, OLD_VERSIONS, Store, corrupt};
 use synod_replica::map::OrderedMap;
@@ -36,6 +38,8 @@ pub struct HistoryRead {
     /// First revision.
     pub(crate) from: i64,
     pub(crate) has_previous: bool,
+    /// True if the read ends before a [large revision](crate::LargeRevision).
+    pub(crate) stops_at_large: bool,
 }
 
 /// The first changes for a [`HistoryRead`].
@@ -45,6 +49,8 @@ pub struct HistoryPart {
     pub(crate) events: Vec<Event>,
     /// Revision up to which they are complete.
     pub(crate) through: i64,
+    /// True if there are none, because the next revision is large.
+    pub(crate) is_next_large: bool,
 }
 
 /// Changes that a watcher receives at once.
@@ -81,27 +87,59 @@ impl<M: OrderedMap> Store<M> {
         let now = self.meta.revision;
         let mut work = Work::new(entries_max);
         let mut batch = Batch::default();
-        let mut revision = self.unchanged_through(span, read.from - 1, FEW_ENTRIES)?;
+        let mut revision = read.from - 1;
+        let mut room_in_revision = Work::new(entries_max);
         let mut through = now;
-        self.scan(&first_change_key(revision + 1), &first_change_key(now + 1), &mut |entry, key| {
-            let stamp = stamp_of_change(entry).map_err(corrupt(INDEX))?;
-            if stamp.main != revision && (work.is_spent() || batch.is_full()) {
-                through = revision;
+        let mut is_next_large = false;
+        let mut visit = |stamp: Stamp, key: &[u8]| {
+            if stamp.main != revision {
+                if work.is_spent() || batch.is_full() {
+                    through = revision;
+                    return Ok(ControlFlow::Break(()));
+                }
+                revision = stamp.main;
+                room_in_revision = Work::new(entries_max / 2);
+            }
+            work.spend(key.len());
+            if !span.contains(key) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            if read.stops_at_large && room_in_revision.is_spent() {
+                through = revision - 1;
+                batch.events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision < revision));
+                is_next_large = batch.events.is_empty();
                 return Ok(ControlFlow::Break(()));
             }
-            revision = stamp.main;
-            work.spend(key.len());
-            if span.contains(key) {
-                // Copied, because the key shares the memory of a whole block of the index.
-                batch.push(self.event(Bytes::copy_from_slice(key), stamp, read.has_previous)?);
-            }
+            // Copied, because the key shares the memory of a whole block of the index.
+            let event = self.event(Bytes::copy_from_slice(key), stamp, read.has_previous)?;
+            room_in_revision.spend(event_bytes(&event));
+            batch.push(event);
             Ok(ControlFlow::Continue(()))
-        })?;
+        };
 
-        if batch.events.is_empty() && through < now {
-            through = self.unchanged_through(span, through, entries_max)?;
+        match self.own_changes(span, read.from - 1, FEW_ENTRIES)? {
+            Some(changes) => {
+                for (stamp, key) in changes {
+                    if visit(stamp, &key)?.is_break() {
+                        break;
+                    }
+                }
+            }
+            None => {
+                self.scan(&first_change_key(read.from), &first_change_key(now + 1), &mut |entry, key| {
+                    visit(stamp_of_change(entry).map_err(corrupt(INDEX))?, key)
+                })?
+            }
         }
-        Ok(HistoryPart { read, events: batch.events, through })
+
+        if batch.events.is_empty()
+            && through < now
+            && !is_next_large
+            && let Some(changes) = self.own_changes(span, through, entries_max)?
+        {
+            through = changes.keys().next().map_or(now, |stamp| stamp.main - 1);
+        }
+        Ok(HistoryPart { read, events: batch.events, through, is_next_large })
     }
 
     /// Returns a key as it was before a revision, unless that is compacted.
@@ -115,7 +153,12 @@ impl<M: OrderedMap> Store<M> {
     }
 
     /// Reads a change that the index has.
-    fn event(&self, key: Bytes, stamp: Stamp, has_previous: bool) -> Result<Event, Error<M::Error>> {
+    pub(crate) fn event(
+        &self,
+        key: Bytes,
+        stamp: Stamp,
+        has_previous: bool,
+    ) -> Result<Event, Error<M::Error>> {
         let record = match self.current(&current_key(&key))? {
             Some((version, _)) if version.modified == stamp => Record::Live(version),
             _ => {
@@ -136,34 +179,34 @@ impl<M: OrderedMap> Store<M> {
         Ok(Event { r#type: kind as i32, kv: Some(kv), prev_kv })
     }
 
-    /// Returns the revision before the first change of `span` that follows the revision `after`. Returns
-    /// `after` itself if these keys have more than `entries_max` entries.
-    fn unchanged_through(
+    /// Returns the keys of the changes of `span` that follow the revision `after`, without the index. Returns
+    /// `None` if these keys have more than `entries_max` entries.
+    fn own_changes(
         &self,
         span: Span<'_>,
         after: i64,
         entries_max: usize,
-    ) -> Result<i64, Error<M::Error>> {
+    ) -> Result<Option<BTreeMap<Stamp, Bytes>>, Error<M::Error>> {
         let mut work = Work::new(entries_max);
-        let mut through = self.meta.revision;
-        let mut on_change = |Stamp { main, .. }| {
-            if main > after {
-                through = through.min(main - 1);
-            }
-        };
+        let mut changes = BTreeMap::new();
         let (from, to) = span.in_current();
-        let unread_current = self.scan_part((&from, &to), &mut work, &mut |_, record| {
-            if let Some(record) = record {
-                on_change(Version::decode(record).map_err(corrupt(CURRENT_VALUES))?.modified);
-            }
+        let unread_current = self.scan_part((&from, &to), &mut work, &mut |entry, record| {
+            let version = record.map(Version::decode).transpose().map_err(corrupt(CURRENT_VALUES))?;
+            changes.extend(
+                version.filter(|it| it.modified.main > after).map(|it| (it.modified, user_key(entry))),
+            );
             Ok(0)
         })?;
         let (from, to) = span.in_versions();
-        let unread_versions = self.scan_part((&from, &to), &mut work, &mut |entry, _| {
-            on_change(split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?.1);
+        let to = if let Span::One(key) = span { first_version_at(key, after) } else { to };
+        let unread_versions = self.scan_part((&from, &to), &mut work, &mut |entry, record| {
+            let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
+            if record.is_some() && stamp.main > after {
+                changes.insert(stamp, unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?);
+            }
             Ok(0)
         })?;
-        Ok(if unread_current.or(unread_versions).is_some() { after } else { through })
+        Ok(unread_current.or(unread_versions).is_none().then_some(changes))
     }
 }
 

@@ -110,7 +110,7 @@ impl<'a> Span<'a> {
         (from, to)
     }
 
-    fn first(self) -> &'a [u8] {
+    pub(crate) fn first(self) -> &'a [u8] {
         match self {
             Self::One(key) | Self::Between(key, _) | Self::From(key) => key,
         }

@@ -117,4 +117,4 @@ pub use range::{RangeProgress, RangeReader};
 pub use refusal::{Code, Error, Limit, Refusal};
 pub use store::{Revision, Store};
 pub use validate::{BOUNDS_BYTES, Limits, TXN_DEPTH_MAX, validate, validate_range};
-pub use watch::{Next, RECENT_BYTES_MAX, Watched, WatcherId, Watchers};
+pub use watch::{LargeRevision, Next, RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

@@ -253,7 +253,7 @@ impl<M: OrderedMap> Store<M> {
 }
 
 /// Returns the lowest possible map key of a version of `key` up to revision `at`.
-fn first_version_at(key: &[u8], at: i64) -> Bytes {
+pub(crate) fn first_version_at(key: &[u8], at: i64) -> Bytes {
     version_key(key, Stamp { main: at, sub: u32::MAX })
 }
 

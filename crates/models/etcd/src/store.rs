@@ -27,6 +27,8 @@ use synod_replica::map::{OrderedMap, Overlay};
 
 /// Size of the recorded changes above which the next command discards them, in bytes.
 const RECORDED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Their size above which changes lack the key as it was before, in bytes. Watchers read that from the history.
+const PREVIOUS_BYTES_MAX: usize = RECORDED_BYTES_MAX / 4;
 
 /// A revision of the store. A store starts at revision 1, and every command that changes something creates
 /// the next one.
@@ -60,6 +62,8 @@ pub struct Store<M> {
     recorded_bytes: usize,
     /// True if recorded changes lack the key as it was before. A large value would have to be read for that.
     pub(crate) omits_previous: bool,
+    /// Last revision with a recorded change that lacks it nevertheless, because there were too many.
+    pub(crate) previous_omitted_at: i64,
     /// True while a command is applied whose response this member drops.
     pub(crate) omits_results: bool,
     /// [Version](synod_replica::versions) of the cluster at the entry that is being applied.
@@ -179,6 +183,7 @@ impl<M: OrderedMap> Store<M> {
             events: None,
             recorded_bytes: 0,
             omits_previous: false,
+            previous_omitted_at: 0,
             omits_results: false,
             cluster_version: synod_replica::Versions::FIRST,
             auth,
@@ -264,7 +269,7 @@ impl<M: OrderedMap> Store<M> {
     }
 
     /// Returns the recorded changes since the last call, in order. Each has the key as it was before, unless
-    /// there are [`Watchers`](crate::Watchers) that do not need it.
+    /// there are [`Watchers`](crate::Watchers) that do not need it, or the changes exceed 16 MiB.
     ///
     /// Changes that arrive with [`Store::replace`] are missing, and so are the earlier ones of more than
     /// 64 MiB. The first revision then shows a gap.
@@ -514,18 +519,23 @@ impl<M: OrderedMap> Store<M> {
                 let old = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
                 let kv =
                     KeyValue { key: user_key(key), mod_revision: change.revision, ..KeyValue::default() };
-                self.record_event(EventType::Delete, kv, self.previous_for_event(key, &old)?);
+                let previous = self.previous_for_event(key, &old)?;
+                self.record_event(EventType::Delete, kv, previous);
             }
         }
         Ok(())
     }
 
     fn previous_for_event(
-        &self,
+        &mut self,
         current: &Bytes,
         old: &Version,
     ) -> Result<Option<KeyValue>, Error<M::Error>> {
         if self.events.is_none() || self.omits_previous {
+            return Ok(None);
+        }
+        if self.recorded_bytes > PREVIOUS_BYTES_MAX {
+            self.previous_omitted_at = self.meta.revision + 1;
             return Ok(None);
         }
         if old.modified.main > self.meta.revision {

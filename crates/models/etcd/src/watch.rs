@@ -6,13 +6,18 @@
 //! a queue of its own, so a slow one needs no memory and never delays writes.
 
 mod index;
+mod large;
+mod recent;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+pub use large::LargeRevision;
+pub(crate) use large::Piece;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::{iter, mem};
 
 use bytes::Bytes;
 
-use crate::history::{Batch, HistoryPart, HistoryRead, event_bytes};
+use crate::history::{HistoryPart, HistoryRead};
 use crate::layout::Span;
 use crate::parts::PART_ENTRIES;
 use crate::proto::etcdserverpb::WatchCreateRequest;
@@ -22,6 +27,7 @@ use crate::proto::mvccpb::event::EventType;
 use crate::refusal::Error;
 use crate::store::{Revision, Store};
 use index::Index;
+use recent::Recent;
 use synod_replica::map::OrderedMap;
 
 /// Maximum size of the buffer of recent changes, in bytes. Watchers that are further behind read the history.
@@ -37,7 +43,7 @@ pub struct WatcherId {
 }
 
 /// Keys and filters of a watcher.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Watcher {
     key: Bytes,
     range_end: Bytes,
@@ -88,10 +94,8 @@ pub struct Watchers {
     future: Future,
     /// All other watchers, each with the next revision that it needs.
     behind: BTreeMap<WatcherId, i64>,
-    /// All changes from revision `recent_from` to `seen`, in order.
-    recent: VecDeque<Event>,
-    recent_from: i64,
-    recent_bytes: usize,
+    /// The last changes up to `seen`.
+    recent: Recent,
     /// First revision whose changes have the key as it was before. `None` until a watcher needs that.
     previous_from: Option<i64>,
     /// Last revision whose changes the watchers know of.
@@ -118,7 +122,7 @@ impl Watchers {
 
     /// Size of the buffer of recent changes, in bytes; at most [`RECENT_BYTES_MAX`] and one revision.
     pub fn recent_bytes(&self) -> usize {
-        self.recent_bytes
+        self.recent.bytes
     }
 
     /// Size of the keys and ends of ranges of all watchers, in bytes.
@@ -185,7 +189,7 @@ impl Watchers {
         }
         if self.watchers.is_empty() {
             // Nothing is recorded without watchers, so the buffer would have gaps.
-            self.forget_recent(self.seen + 1);
+            self.recent = Recent::starting_at(self.seen + 1);
             self.previous_from = None;
         }
         true
@@ -217,7 +221,7 @@ impl Watchers {
         // was recorded, or a snapshot was installed.
         let next = events.first().map_or(now + 1, revision_of);
         if next != self.seen + 1 {
-            self.forget_recent(next);
+            self.recent = Recent::starting_at(next);
             let synced = self.synced.take_all().map(|id| (id, self.seen + 1));
             let begun = iter::from_fn(|| self.future.pop_until(next - 1)).map(|(start, id)| (id, start));
             for (id, from) in synced.chain(begun) {
@@ -232,15 +236,11 @@ impl Watchers {
                 }
             }
             self.on_event(&event);
-            self.recent_bytes += event_bytes(&event);
-            self.recent.push_back(event);
+            self.recent.push(event);
         }
         self.seen = now;
-        while self.recent_bytes > RECENT_BYTES_MAX
-            && let Some(oldest) = self.recent.front().map(revision_of)
-        {
-            self.drop_recent(oldest);
-        }
+        self.previous_from = self.previous_from.map(|from| from.max(store.previous_omitted_at + 1));
+        self.recent.trim();
     }
 
     /// Wakes the watchers of a changed key.
@@ -250,22 +250,6 @@ impl Watchers {
             self.behind.insert(id, revision);
             self.woken.push(id);
         });
-    }
-
-    /// Drops the changes of the buffer's oldest revision.
-    fn drop_recent(&mut self, oldest: i64) {
-        while self.recent.front().is_some_and(|event| revision_of(event) == oldest)
-            && let Some(event) = self.recent.pop_front()
-        {
-            self.recent_bytes -= event_bytes(&event);
-        }
-        self.recent_from = oldest + 1;
-    }
-
-    /// Empties the buffer. The next change in it has the revision `next` or a later one.
-    fn forget_recent(&mut self, next: i64) {
-        self.recent.clear();
-        (self.recent_bytes, self.recent_from) = (0, next);
     }
 
     /// Returns a watcher of this stream that has not received everything, beginning after the watcher
@@ -308,9 +292,9 @@ impl Watchers {
     pub fn poll(&mut self, id: WatcherId, Revision(compacted): Revision) -> Next {
         let Some(read) = self.needs(id) else { return Next::Ready(Watched::Nothing) };
         let lacks_previous = read.has_previous && Some(read.from) < self.previous_from;
-        if read.from >= self.recent_from && !lacks_previous {
-            let (events, through) = self.recent_changes(&self.watchers[&id], read.from);
-            Next::Ready(self.advance(id, events, through))
+        if read.from >= self.recent.from && !lacks_previous {
+            let (events, through) = self.recent.changes(&self.watchers[&id], read.from);
+            Next::Ready(self.advance(id, events, through.unwrap_or(self.seen)))
         } else if read.from < compacted {
             self.remove(id);
             Next::Ready(Watched::Compacted { revision: compacted })
@@ -321,8 +305,8 @@ impl Watchers {
 
     /// Returns the changes in a part of the history, unless the watcher has been replaced meanwhile.
     pub fn on_history(&mut self, id: WatcherId, part: HistoryPart) -> Watched {
-        let HistoryPart { read, mut events, through } = part;
-        if self.needs(id) != Some(read) {
+        let HistoryPart { read, mut events, through, .. } = part;
+        if self.needs(id) != Some(HistoryRead { stops_at_large: false, ..read }) {
             return Watched::Nothing;
         }
         // Later changes will wake the watcher.
@@ -330,10 +314,10 @@ impl Watchers {
         self.advance(id, events, through.min(self.seen))
     }
 
-    fn needs(&self, id: WatcherId) -> Option<HistoryRead> {
+    pub(crate) fn needs(&self, id: WatcherId) -> Option<HistoryRead> {
         let from = *self.behind.get(&id)?;
         let Watcher { key, range_end, has_previous, .. } = self.watchers.get(&id)?.clone();
-        Some(HistoryRead { key, range_end, from, has_previous })
+        Some(HistoryRead { key, range_end, from, has_previous, stops_at_large: false })
     }
 
     /// Moves a watcher past the revision `through`, and returns those of the changes that it wants.
@@ -353,24 +337,6 @@ impl Watchers {
     /// up to it.
     pub fn seen(&self) -> i64 {
         self.seen
-    }
-
-    /// Reads a watcher's changes from the buffer.
-    fn recent_changes(&self, watcher: &Watcher, from: i64) -> (Vec<Event>, i64) {
-        let first = self.recent.partition_point(|event| revision_of(event) < from);
-        let mut batch = Batch::default();
-        let mut last = from - 1;
-        for event in self.recent.range(first..) {
-            let revision = revision_of(event);
-            if revision != last && batch.is_full() {
-                return (batch.events, last);
-            }
-            last = revision;
-            if watcher.wants(event) && event.kv.as_ref().is_some_and(|kv| watcher.span().contains(&kv.key)) {
-                batch.push(event.clone());
-            }
-        }
-        (batch.events, self.seen)
     }
 }
 

@@ -75,6 +75,10 @@ impl Environment for HostEnvironment<'_> {
         self.clients.memory.account(connection).has_room(Resource::Responses, bytes)
     }
 
+    fn has_room_for_watcher(&self, connection: ConnectionId) -> bool {
+        self.clients.memory.account(connection).has_room(Resource::Streams, crate::net::WATCHER_BYTES)
+    }
+
     fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize) {
         let charge = self.clients.memory.account(connection).charge(Resource::Responses, bytes);
         self.runner.charges.borrow_mut().entry(call).or_default().push(charge);

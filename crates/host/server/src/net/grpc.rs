@@ -55,6 +55,9 @@ const HEADER_OVERHEAD_BYTES: usize = 32;
 /// Allowance for encoding overhead, in bytes: a message that exceeds the request limit by more is not read.
 /// As in etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
+/// Maximum number of calls that are cancelled before they are accepted. More close the connection, but do not
+/// fit into the bytes that one poll reads.
+const RESETS_PER_POLL_MAX: usize = 8_192;
 /// Size below which a response needs no room, in bytes. It takes the place of its request.
 const SMALL_RESPONSE_BYTES: usize = 256;
 
@@ -75,7 +78,7 @@ const APPLICATION_GRPC: HeaderValue = HeaderValue::from_static("application/grpc
 /// Limits of a client connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
-    /// Maximum number of concurrent calls.
+    /// Maximum number of open streams.
     pub(crate) streams_max: u32,
     /// Maximum size of a request message, in bytes.
     pub(crate) message_bytes_max: usize,
@@ -157,7 +160,9 @@ pub(crate) async fn serve<M: Copy>(
             if let Err(refused) = policy.check_origin(&request) {
                 refuse_page(respond, &refused);
             } else if let Some(call) = Incoming::new(client, request, respond, bounds, &method) {
-                if is_streamed(&call.method) {
+                if is_streamed(&call.method) && window.has_streams(bounds.streams_max as usize) {
+                    refuse_counted(call.respond, call.counted, &too_many_streams(bounds.streams_max));
+                } else if is_streamed(&call.method) {
                     if let Some(call) = StreamedCall::accept(client, call) {
                         window.follow(&call.requests.body);
                         take(Accepted::Streamed(call));
@@ -212,6 +217,12 @@ pub(crate) async fn serve<M: Copy>(
     }
 }
 
+fn too_many_streams(max: u32) -> Refusal {
+    let text =
+        format!("this connection has client-streams-max ({max}) streams: use another one, or raise it");
+    Limit::Streams.refusal(Code::ResourceExhausted, text)
+}
+
 fn earliest(times: [Option<Time>; 3]) -> Option<Time> {
     times.into_iter().flatten().min()
 }
@@ -222,7 +233,10 @@ fn builder(streams_max: u32, header_bytes_max: usize) -> h2::server::Builder {
         .initial_window_size(window::WIDE_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size((HEADER_READ_FACTOR * header_bytes_max) as u32)
-        .max_concurrent_streams(streams_max);
+        .max_pending_accept_reset_streams(RESETS_PER_POLL_MAX)
+        // A client holds further calls back without a word. So one can always pass the streams, if only to be
+        // refused.
+        .max_concurrent_streams(streams_max + 1);
     builder
 }
 

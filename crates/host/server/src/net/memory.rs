@@ -18,6 +18,8 @@ use tokio::time::sleep;
 
 /// Estimated memory of a call in the front end and the member, without its headers and its message, in bytes.
 pub(crate) const CALL_BYTES: usize = 2 << 10;
+/// Estimated memory of a watcher of etcd, in bytes.
+pub(crate) const WATCHER_BYTES: usize = 512;
 /// Interval at which a task that waits for memory checks again.
 pub(crate) const ROOM_PAUSE: Duration = Duration::from_millis(10);
 /// Size of the pieces in which a large response is sent, in bytes. Each shows that the client has read the

@@ -24,7 +24,7 @@ pub(crate) use connections::{Admitted, ClientConnection, Clients};
 pub(crate) use conversion::{JSON_COPIES, convert_elsewhere};
 pub(crate) use counter::Counter;
 pub(crate) use executor::Executor;
-pub(crate) use memory::{Account, CALL_BYTES, Charge, PIECE_BYTES, ROOM_PAUSE, out_of_memory};
+pub(crate) use memory::{Account, CALL_BYTES, Charge, PIECE_BYTES, ROOM_PAUSE, WATCHER_BYTES, out_of_memory};
 pub(crate) use metered::Metered;
 pub(crate) use origin::policy;
 pub(crate) use upload::Upload;

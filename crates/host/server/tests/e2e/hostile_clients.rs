@@ -15,6 +15,8 @@ use synod_etcd::proto::etcdserverpb as pb;
 
 /// Number of connections of each kind.
 const CONNECTIONS: u64 = 400;
+/// The beginning of a connection of HTTP/2, with empty settings.
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Number of panics in the server's own code. Other tests in this process panic on purpose.
 static PANICS: AtomicU64 = AtomicU64::new(0);
@@ -57,7 +59,7 @@ fn http_requests() -> Vec<Vec<u8>> {
 }
 
 /// Appends a frame of HTTP/2.
-fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, body: &[u8]) {
+pub(crate) fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, body: &[u8]) {
     out.extend_from_slice(&(body.len() as u32).to_be_bytes()[1..]);
     out.extend_from_slice(&[kind, flags]);
     out.extend_from_slice(&stream.to_be_bytes());
@@ -66,6 +68,13 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, body: &[u8]) {
 
 /// Returns the bytes of a connection with one call.
 fn grpc(method: &str, request: &impl Message) -> Vec<u8> {
+    let mut out = PREFACE.to_vec();
+    put_call(&mut out, 1, method, request);
+    out
+}
+
+/// Appends the frames of a call with one request.
+pub(crate) fn put_call(out: &mut Vec<u8>, stream: u32, method: &str, request: &impl Message) {
     let mut headers = Vec::new();
     let pairs = [
         (":method", "POST"),
@@ -88,11 +97,8 @@ fn grpc(method: &str, request: &impl Message) -> Vec<u8> {
     let mut body = vec![0];
     body.extend_from_slice(&(message.len() as u32).to_be_bytes());
     body.extend_from_slice(&message);
-    let mut out = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    put_frame(&mut out, 4, 0, 0, &[]);
-    put_frame(&mut out, 1, 4, 1, &headers);
-    put_frame(&mut out, 0, 1, 1, &body);
-    out
+    put_frame(out, 1, 4, stream, &headers);
+    put_frame(out, 0, 1, stream, &body);
 }
 
 fn grpc_calls() -> Vec<Vec<u8>> {

@@ -27,6 +27,7 @@ mod hostile_clients;
 mod http_api;
 mod identity;
 mod large_answers;
+mod large_clients;
 mod leases;
 mod limit_options;
 mod limits;

@@ -388,6 +388,11 @@ pub trait Environment {
     /// True if a connection may take this much [memory for responses](sharing::Resource::Responses).
     fn has_room(&self, connection: ConnectionId, bytes: usize) -> bool;
 
+    /// True if a connection has the [memory](sharing::Resource::Streams) for another watcher of etcd.
+    fn has_room_for_watcher(&self, _connection: ConnectionId) -> bool {
+        true
+    }
+
     /// Counts `bytes` as unread until the front end has taken the call's last output of this run.
     fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize);
 

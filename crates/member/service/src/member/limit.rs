@@ -16,6 +16,7 @@ synod_replica::limits! {
     RequestSize = "request-size-max",
     Snapshots = "snapshots-max",
     StateIndexQuota = "state-index-quota",
+    Streams = "client-streams-max",
 }
 
 impl Limit {

@@ -111,6 +111,7 @@ impl Host {
                 room_bytes: usize::MAX,
                 weak: Vec::new(),
                 running: 0,
+                has_room_for_watcher: true,
             },
             files: Arc::default(),
             waits: 0,
@@ -304,6 +305,7 @@ pub(super) struct Roomy {
     pub(super) weak: Vec<MemoryFiles>,
     /// The member that runs.
     running: usize,
+    pub(super) has_room_for_watcher: bool,
     clock: Clock,
     now: Time,
     rng: Rng,
@@ -350,6 +352,10 @@ impl Environment for Roomy {
 
     fn has_room(&self, _: ConnectionId, bytes: usize) -> bool {
         bytes <= self.room_bytes
+    }
+
+    fn has_room_for_watcher(&self, _: ConnectionId) -> bool {
+        self.has_room_for_watcher
     }
 
     fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}

@@ -29,6 +29,7 @@ mod space;
 mod versions;
 mod weak_files;
 mod weak_memory;
+mod watches;
 
 use crate::ModelMachine;
 use crate::alarms::Alarms;

@@ -53,7 +53,7 @@ pub use rpc::{Rpc, RpcKind, decode};
 pub use synod_auth::{Access, Login, Route, Verified};
 pub use users::Password;
 pub use watch_sets::StreamId;
-pub use watch_stream::{WatchStep, WatchStream};
+pub use watch_stream::{LargeResponse, WatchStep, WatchStream};
 
 use crate::auth::AuthLimits;
 use crate::proto::etcdserverpb::ResponseHeader;

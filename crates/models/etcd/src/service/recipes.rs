@@ -358,6 +358,7 @@ impl Context<'_> {
             Polled::Watcher(_, Watched::Compacted { .. }) => Changes::Compacted,
             Polled::History => Changes::InHistory,
             Polled::Synced => Changes::None,
+            Polled::Large(_) => unreachable!("the set takes no pieces"),
             Polled::Watcher(_, Watched::Nothing) | Polled::Unfinished | Polled::NoRoom => Changes::Unfinished,
         })
     }

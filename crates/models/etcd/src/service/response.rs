@@ -5,7 +5,7 @@ use crate::proto::etcdserverpb::{
     AuthUserListResponse, AuthenticateResponse, DefragmentResponse, HashKvResponse, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseTimeToLiveResponse, MemberAddResponse, MemberListResponse,
     MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, MoveLeaderResponse, RangeResponse,
-    RangeStreamResponse, SnapshotResponse, StatusResponse, TxnResponse,
+    RangeStreamResponse, SnapshotResponse, StatusResponse, TxnResponse, WatchResponse,
 };
 use crate::proto::health::HealthCheckResponse;
 use crate::proto::v3electionpb::{CampaignResponse, LeaderResponse, ProclaimResponse, ResignResponse};
@@ -27,6 +27,13 @@ macro_rules! responses {
                 /// Length of the whole message in bytes, in its first piece only.
                 whole_len: Option<u32>,
             },
+            /// The same for a large `WatchResponse`.
+            WatchPiece {
+                /// Some fields of the message.
+                piece: WatchResponse,
+                /// Length of the whole message in bytes, in its first piece only.
+                whole_len: Option<u32>,
+            },
             $(#[doc = concat!("A `", stringify!($message), "`.")] $variant($message),)*
         }
 
@@ -36,6 +43,7 @@ macro_rules! responses {
                 match self {
                     Response::Command(response) => response.message_len(),
                     Response::RangePiece { piece, .. } => piece.encoded_len(),
+                    Response::WatchPiece { piece, .. } => piece.encoded_len(),
                     $(Response::$variant(message) => message.encoded_len(),)*
                 }
             }
@@ -45,6 +53,7 @@ macro_rules! responses {
                 match self {
                     Response::Command(response) => response.encode_message(out),
                     Response::RangePiece { piece, .. } => piece.encode_raw(out),
+                    Response::WatchPiece { piece, .. } => piece.encode_raw(out),
                     $(Response::$variant(message) => message.encode_raw(out),)*
                 }
             }

@@ -37,6 +37,8 @@ struct WatchSet {
     served: Option<i64>,
     /// Read of the history for that watcher.
     history: History,
+    /// True if its owner sends large revisions in pieces.
+    takes_pieces: bool,
 }
 
 #[derive(Debug, Default)]
@@ -45,12 +47,15 @@ enum History {
     Idle,
     Reading,
     Found(Result<Watched, Refusal>),
+    Large,
 }
 
 /// State of a set, or the next changes of one of its watchers.
 pub(super) enum Polled {
     /// Changes for the watcher with this id. Never [`Watched::Nothing`].
     Watcher(i64, Watched),
+    /// The watcher with this id needs [`Watchers::begin_large`].
+    Large(i64),
     /// A watcher needs [`ServiceState::begin_history`].
     History,
     /// A watcher is behind, but the client has no room.
@@ -87,9 +92,10 @@ impl ServiceState {
         store: &Store<SharedMap>,
         has_room: bool,
     ) -> Option<HistoryRead> {
+        let stops_at_large = self.watches.sets.get(&stream)?.takes_pieces;
         let (watchers, id, history) = self.watches.reading(stream)?;
         *history = match has_room.then(|| watchers.poll(id, store.compacted_revision())) {
-            Some(Next::History(read)) => return Some(read),
+            Some(Next::History(read)) => return Some(HistoryRead { stops_at_large, ..read }),
             Some(Next::Ready(watched)) => History::Found(Ok(watched)),
             None => History::Idle,
         };
@@ -99,7 +105,11 @@ impl ServiceState {
     /// Keeps the result of that read for the stream's next step.
     pub fn end_history(&mut self, stream: StreamId, part: Result<HistoryPart, StoreError>) {
         if let Some((watchers, id, history)) = self.watches.reading(stream) {
+            let large = part.as_ref().ok().filter(|part| part.is_next_large).map(|part| part.through + 1);
             *history = History::Found(part.map(|part| watchers.on_history(id, part)).map_err(unreadable));
+            if watchers.needs(id).is_some_and(|read| Some(read.from) == large) {
+                *history = History::Large;
+            }
         }
     }
 
@@ -110,7 +120,7 @@ impl ServiceState {
 
     /// Opens a stream for the watchers of a lock or an election.
     pub fn open(&mut self) -> StreamId {
-        self.watches.open()
+        self.watches.open(false)
     }
 
     /// Removes a stream with all of its watchers.
@@ -132,9 +142,9 @@ impl StreamId {
 }
 
 impl WatchSets {
-    pub(super) fn open(&mut self) -> StreamId {
+    pub(super) fn open(&mut self, takes_pieces: bool) -> StreamId {
         self.opened += 1;
-        self.sets.insert(StreamId(self.opened), WatchSet::default());
+        self.sets.insert(StreamId(self.opened), WatchSet { takes_pieces, ..WatchSet::default() });
         StreamId(self.opened)
     }
 
@@ -187,6 +197,7 @@ impl WatchSets {
             (History::Found(found), Some(watch)) if found != Ok(Watched::Nothing) => {
                 return Ok(Polled::Watcher(watch, found?));
             }
+            (History::Large, Some(watch)) => return Ok(Polled::Large(watch)),
             _ => {}
         }
         for _ in 0..FILTERED_AT_ONCE {
@@ -219,7 +230,7 @@ mod tests {
     #[test]
     fn streams_with_constant_changes_do_not_keep_the_others_waiting() {
         let mut sets = WatchSets::default();
-        let all = [sets.open(), sets.open(), sets.open()];
+        let all = [true; 3].map(|takes_pieces| sets.open(takes_pieces));
         let woken = all.map(|_| {
             sets.waiting.extend(all);
             sets.next_woken()

@@ -1,11 +1,12 @@
 //! A client's stream of watches: requests in, responses out.
 
 use super::watch_sets::Polled;
-use super::{Context, Login, ServiceState, StreamId};
+use super::{Context, Login, Response, ServiceState, StreamId};
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::mvccpb::Event;
-use crate::{Limit, MESSAGE_BYTES_MAX, Refusal, Revision, Watched};
+use crate::watch::Piece;
+use crate::{Code, LargeRevision, Limit, MESSAGE_BYTES_MAX, Refusal, Revision, Watched};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,6 +49,8 @@ pub struct WatchStream {
     /// Number of requested progress notifications that wait until all watchers have received everything.
     progress_asked: u32,
     progress_at: Time,
+    /// True if the client has memory for another watcher.
+    has_room_for_watcher: bool,
 }
 
 /// The next thing that a host does for a [`WatchStream`].
@@ -64,10 +67,22 @@ pub enum WatchStep {
     CatchUp,
     /// Make the read of [`ServiceState::begin_history`]. The stream takes requests meanwhile.
     ReadHistory,
+    /// Read the parts of a revision, and pass each to [`WatchStream::on_part`]. The stream makes no steps and
+    /// takes no requests meanwhile.
+    ReadLarge(Box<LargeRevision>),
     /// Let the event loop run.
     Yield,
     /// Wait for a request, for the end of a catch-up, until the stream is woken, or until this time.
     Wait(Time),
+}
+
+/// The response to send after a part of a large revision.
+#[derive(Debug)]
+pub enum LargeResponse {
+    /// Fragments of the revision.
+    Fragments(Vec<WatchResponse>),
+    /// A [`Response::WatchPiece`].
+    Piece(Response),
 }
 
 /// A watcher as its client knows it.
@@ -85,7 +100,7 @@ impl WatchStream {
     /// Opens a stream. The host [closes](ServiceState::close) its [id](WatchStream::id) at the end.
     pub fn open(state: &mut ServiceState, login: Login, now: Time) -> WatchStream {
         WatchStream {
-            id: state.watches.open(),
+            id: state.watches.open(true),
             login,
             watches: BTreeMap::new(),
             next_id: 0,
@@ -97,12 +112,18 @@ impl WatchStream {
             revoked: None,
             progress_asked: 0,
             progress_at: now + state.config.progress_interval,
+            has_room_for_watcher: true,
         }
     }
 
     /// Replaces the login, if the host knows more about it than when the stream was opened.
     pub fn log_in(&mut self, login: Login) {
         self.login = login;
+    }
+
+    /// Tells the stream if its client has memory for another watcher. The host counts that memory.
+    pub fn set_room_for_watcher(&mut self, has_room: bool) {
+        self.has_room_for_watcher = has_room;
     }
 
     /// Returns the id by which the stream is woken.
@@ -187,6 +208,14 @@ impl WatchStream {
                     self.cancel_compacted(cx, id, Revision(revision));
                 }
                 Polled::Watcher(_, Watched::Nothing) => {}
+                Polled::Large(id) => {
+                    let compactions_max = cx.state.config.limits.response_compactions_max;
+                    let watchers = &cx.state.watches.watchers;
+                    if let Some(large) = watchers.begin_large(self.id.watcher(id), cx.store, compactions_max)
+                    {
+                        return Ok(WatchStep::ReadLarge(Box::new(large)));
+                    }
+                }
                 Polled::History => return Ok(WatchStep::ReadHistory),
                 Polled::Unfinished => return Ok(WatchStep::Yield),
                 Polled::NoRoom => return Ok(WatchStep::Wait(cx.now + ROOM_PAUSE)),
@@ -203,6 +232,42 @@ impl WatchStream {
                 Polled::Synced => return Ok(WatchStep::Wait(self.progress_at)),
             }
         }
+    }
+
+    /// Ends a part of a [`WatchStep::ReadLarge`]. Returns what to send, and true after the last part.
+    pub fn on_part(
+        &mut self,
+        cx: &mut Context<'_>,
+        large: &mut LargeRevision,
+    ) -> (Option<LargeResponse>, bool) {
+        let Some(Piece { events, rest_len, is_first }) = large.end_part() else { return (None, false) };
+        let id = large.id.watch;
+        let is_last = rest_len == 0;
+        if is_last {
+            cx.state.watches.watchers.end_large(large);
+        }
+        let Some(watch) = self.watches.get_mut(&id).filter(|_| !events.is_empty()) else {
+            return (None, true);
+        };
+        watch.is_idle = false;
+
+        let whole = WatchResponse { events, ..response(cx, id, Some(large.revision)) };
+        let response = if watch.has_fragments {
+            let mut parts = fragments(whole, cx.state.config.fragment_bytes_max);
+            parts.iter_mut().for_each(|part| part.fragment |= !is_last);
+            LargeResponse::Fragments(parts)
+        } else if !is_first {
+            let piece = WatchResponse { events: whole.events, ..WatchResponse::default() };
+            LargeResponse::Piece(Response::WatchPiece { piece, whole_len: None })
+        } else if let whole_len @ ..=MESSAGE_BYTES_MAX = whole.encoded_len() + rest_len {
+            LargeResponse::Piece(Response::WatchPiece { piece: whole, whole_len: Some(whole_len as u32) })
+        } else {
+            // A watcher cannot ask for less than a revision, so a lower option does not apply to it.
+            self.ready.push_back(WatchStep::Refused(Refusal::MESSAGE_TOO_LARGE));
+            self.cancel(cx, id, reason_of(&Refusal::MESSAGE_TOO_LARGE));
+            return (None, true);
+        };
+        (Some(response), is_last)
     }
 
     fn authorize(&self, cx: &Context<'_>, request: &RequestUnion) -> Result<(), Refusal> {
@@ -272,6 +337,13 @@ impl WatchStream {
             self.ready.push_back(WatchStep::Refused(Refusal::exhausted(Limit::Watchers, reason)));
             return Err(reason);
         }
+        if !self.has_room_for_watcher {
+            let reason = "this client's watchers exceed its share of the member's memory: use another \
+                          member, or raise `memory`";
+            let refusal = Refusal::new(Code::ResourceExhausted, reason).at_option("memory");
+            self.ready.push_back(WatchStep::Refused(refusal));
+            return Err(reason);
+        }
         if request.watch_id != 0 {
             let is_new = !self.watches.contains_key(&request.watch_id);
             return if is_new {
@@ -287,7 +359,7 @@ impl WatchStream {
         Ok(self.next_id - 1)
     }
 
-    /// Returns a watcher's changes as responses, unless they are too large.
+    /// Returns a watcher's changes as responses.
     fn on_events(
         &mut self,
         cx: &mut Context<'_>,
@@ -300,12 +372,6 @@ impl WatchStream {
         watch.is_idle = false;
         Some(match watch.has_fragments {
             true => fragments(response, cx.state.config.fragment_bytes_max),
-            // A watcher cannot ask for less than a revision, so a lower option does not apply to it.
-            false if response.encoded_len() > MESSAGE_BYTES_MAX => {
-                self.ready.push_back(WatchStep::Refused(Refusal::MESSAGE_TOO_LARGE));
-                self.cancel(cx, id, reason_of(&Refusal::MESSAGE_TOO_LARGE));
-                return None;
-            }
             false => vec![response],
         })
     }

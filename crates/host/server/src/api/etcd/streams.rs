@@ -3,7 +3,7 @@
 use super::{Ending, Received, Writer, admit_large, caller_of, within};
 use crate::handle::{Call, Handle};
 use crate::net::grpc::{Payload, Requests, StreamedCall};
-use crate::net::{CALL_BYTES, Caller, Charge, out_of_memory};
+use crate::net::{CALL_BYTES, Caller, Charge, WATCHER_BYTES};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -19,8 +19,6 @@ use synod_service::member::{self, Message};
 const PIPELINED_MAX: usize = 1_024;
 /// Maximum number of a watch stream's requests that the member has not taken. Additional ones wait.
 const UNTAKEN_MAX: usize = 64;
-/// Estimated memory of a watcher, in bytes.
-const WATCHER_BYTES: usize = 512;
 
 struct Stream<'a> {
     rpc: Rpc,
@@ -100,7 +98,7 @@ impl Stream<'_> {
                         }
                     }
                     Response::Notice(notice) => {
-                        count_watcher(&mut watchers, &notice)?;
+                        count_watcher(&mut watchers, &notice);
                         self.writer.write(Response::Notice(notice)).await?;
                     }
                     response => self.writer.write(response).await?,
@@ -152,15 +150,11 @@ impl Stream<'_> {
     }
 }
 
-/// Charges a client for a new watcher, or refunds a cancelled one. Fails if the client has too many.
-fn count_watcher(watchers: &mut Charge, notice: &WatchResponse) -> Result<(), Refusal> {
+/// Charges a client for a new watcher, or refunds a cancelled one. The member refuses those without room.
+fn count_watcher(watchers: &mut Charge, notice: &WatchResponse) {
     match (notice.created, notice.canceled) {
-        (true, false) if !watchers.account().has_room(Resource::Streams, WATCHER_BYTES) => {
-            return Err(out_of_memory("open streams and watchers"));
-        }
         (true, false) => watchers.set(watchers.bytes() + WATCHER_BYTES),
         (false, true) => watchers.set(watchers.bytes().saturating_sub(WATCHER_BYTES)),
         _ => {}
     }
-    Ok(())
 }

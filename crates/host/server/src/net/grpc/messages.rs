@@ -168,7 +168,7 @@ impl Messages {
 
 /// Encodes a response of the etcd service. Of the pieces of a message, only the first has gRPC's prefix.
 pub(super) fn encode(response: &Response) -> Bytes {
-    let Response::RangePiece { whole_len, .. } = response else {
+    let (Response::RangePiece { whole_len, .. } | Response::WatchPiece { whole_len, .. }) = response else {
         return frame_with(response.message_len(), |out| response.encode_message(out));
     };
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + response.message_len());

@@ -29,6 +29,14 @@ impl Window {
         self.streams.push(Rc::downgrade(stream));
     }
 
+    /// True if so many of those calls are still open.
+    pub(super) fn has_streams(&mut self, count: usize) -> bool {
+        if self.streams.len() >= count {
+            self.streams.retain(|stream| stream.strong_count() > 0);
+        }
+        self.streams.len() >= count
+    }
+
     /// Returns the size to announce, if it should change. `is_quiet` is true if no unary request is arriving.
     pub(super) fn wanted(&self, client: &ClientConnection, is_quiet: bool) -> Option<u32> {
         let is_needed = client.waiting_requests.get() > 0;

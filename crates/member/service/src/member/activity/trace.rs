@@ -171,6 +171,8 @@ fn source(cx: &Context<'_>) -> Source {
 fn classify(result: &Result<Response, Rejection>, operation: &Operation) -> Ending {
     let error = |is_failure| if is_failure { Ending::Failed } else { Ending::Refused };
     match result {
+        // The client has chosen how long to wait for a change or a lock.
+        Err(Rejection::Deadline) if operation.may_wait => Ending::Read,
         Err(rejection) => error(!matches!(
             rejection,
             Rejection::Access(_)

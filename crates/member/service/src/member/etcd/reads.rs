@@ -1,14 +1,16 @@
 //! Reads of the store that may be long, on the [reader threads](crate::member::reads).
 
-use super::{PART_BYTES, with_service};
+use super::{PART_BYTES, Response, with_service};
 use crate::member::Context;
 use crate::member::reads::Reader;
 use crate::member::trial::LONG_STEPS_MAX;
 use std::mem;
 use std::task::{Poll, ready};
 use synod_etcd::proto::etcdserverpb::{TxnRequest, TxnResponse};
-use synod_etcd::service::{self, LongRead, Reading, Response as Message, StoreError, StreamId};
-use synod_etcd::{Error, HistoryPart, PastReads, Refusal, kv};
+use synod_etcd::service::{
+    self, LargeResponse, LongRead, Reading, Response as Message, StoreError, StreamId, WatchStream,
+};
+use synod_etcd::{Error, HistoryPart, LargeRevision, PastReads, Refusal, kv, message_len};
 use synod_replica::map::MapError;
 
 const UNREADABLE: &str = "the state machine cannot be read";
@@ -39,6 +41,9 @@ pub(super) struct PastRead {
 /// The next changes for a watcher that is behind.
 #[derive(Default)]
 pub(super) struct HistoryRead(Reader<(), Result<HistoryPart, StoreError>>);
+
+/// A revision that a watcher receives in pieces.
+pub(super) struct LargeRead(Reader<Box<LargeRevision>, Result<(), StoreError>>);
 
 impl PartRead {
     pub(super) fn new(read: LongRead) -> Box<PartRead> {
@@ -155,6 +160,46 @@ impl HistoryRead {
     pub(super) fn cancel(&mut self, cx: &mut Context<'_>) {
         self.0.cancel(cx);
         cx.release();
+    }
+}
+
+impl LargeRead {
+    pub(super) fn new(large: Box<LargeRevision>) -> LargeRead {
+        LargeRead(Reader::new(large))
+    }
+
+    /// Sends the revision, as fast as the client takes it.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut WatchStream,
+    ) -> Poll<Result<(), Refusal>> {
+        loop {
+            ready!(cx.credit());
+            ready!(cx.hold(PART_BYTES));
+            let (large, result) = ready!(self.0.step(cx, |cx, large| {
+                let read = large.prepare_part(cx.state().store(), cx.config.etcd.part_entries)?;
+                Ok::<_, Refusal>(move |large: &mut Box<LargeRevision>| read(large))
+            }))?;
+            settle_view(cx, result)?;
+
+            let (response, is_last) = with_service(cx, |service| stream.on_part(service, large));
+            cx.release();
+            match response {
+                Some(LargeResponse::Fragments(parts)) => {
+                    cx.reserve(parts.iter().map(message_len).sum());
+                    cx.send(Response::Changes(parts).into());
+                }
+                Some(LargeResponse::Piece(piece)) => {
+                    cx.reserve(piece.message_len());
+                    cx.send(Response::from(piece).into());
+                }
+                None => {}
+            }
+            if is_last {
+                return Poll::Ready(Ok(()));
+            }
+        }
     }
 }
 

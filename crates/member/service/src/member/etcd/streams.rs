@@ -86,7 +86,10 @@ impl Call for Stream {
     }
 
     fn on_rejected(&mut self, cx: &mut Context<'_>, rejection: &Rejection) {
-        on_refused(cx, &rejection.clone().into());
+        // The client has chosen how long its stream lasts.
+        if *rejection != Rejection::Deadline {
+            on_refused(cx, &rejection.clone().into());
+        }
     }
 }
 

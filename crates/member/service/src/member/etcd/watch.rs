@@ -1,6 +1,6 @@
 //! Watch streams, and their reads of the history.
 
-use super::reads::HistoryRead;
+use super::reads::{HistoryRead, LargeRead};
 use super::streams::Stream;
 use super::{Request, Response, close_stream, conclude, with_service};
 use crate::member::admission::audit_entry;
@@ -27,6 +27,8 @@ struct Watchers {
     barrier: Option<Ticket>,
     history: History,
     read: HistoryRead,
+    /// Nothing else is sent until it has ended.
+    large: Option<LargeRead>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -53,11 +55,16 @@ impl Watch {
                 barrier: None,
                 history: History::Idle,
                 read: HistoryRead::default(),
+                large: None,
             }
         });
         // A password that came before authentication was enabled is verified only later.
         watchers.stream.log_in(cx.login().clone());
 
+        if let Some(large) = &mut watchers.large {
+            ready!(large.poll(cx, &mut watchers.stream))?;
+            watchers.large = None;
+        }
         // A read continues without credit, so that it does not hold its memory for long.
         watchers.continue_history(cx);
         if watchers.history != History::Found {
@@ -109,6 +116,7 @@ impl Watchers {
         while self.stream.takes_requests()
             && let Some(request) = self.requests.pop_front()
         {
+            self.stream.set_room_for_watcher(cx.env.has_room_for_watcher(cx.caller().connection));
             with_service(cx, |service| self.stream.on_request(service, decode(request)?))?;
             taken += 1;
         }
@@ -146,6 +154,10 @@ impl Watchers {
                     if self.history == History::Reading {
                         return Ok(());
                     }
+                }
+                WatchStep::ReadLarge(large) => {
+                    self.large = Some(LargeRead::new(large));
+                    break;
                 }
                 WatchStep::Wait(until) => {
                     cx.wake_at(until);

@@ -125,7 +125,7 @@ impl Resource {
         match self {
             Resource::Backlog | Resource::Requests => memory / 16,
             Resource::Responses => memory / 4,
-            Resource::Streams => memory / 8,
+            Resource::Streams => memory / 16 * 3,
             Resource::Connections => 0,
         }
     }

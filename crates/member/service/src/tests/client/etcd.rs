@@ -78,6 +78,7 @@ impl Call {
     /// Same as [`Call::message`], with the next token of the client's session.
     pub(crate) fn message_and_token<M: Message + Default>(&self) -> Result<(M, Option<String>), Refusal> {
         let mut encoded = BytesMut::new();
+        let mut announced = None;
         let token = loop {
             let output = self.next();
             let is_last = matches!(output, Output::End(_));
@@ -97,6 +98,12 @@ impl Call {
                     message.encode_message(&mut encoded);
                     if !is_last && matches!(message, service::Response::RangePiece { .. }) {
                         continue;
+                    }
+                    if let service::Response::WatchPiece { whole_len, .. } = message {
+                        announced = announced.or(whole_len);
+                        if announced != Some(encoded.len() as u32) {
+                            continue;
+                        }
                     }
                     break token;
                 }

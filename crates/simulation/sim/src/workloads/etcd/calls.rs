@@ -4,7 +4,7 @@ use super::{Caller, Etcd, Output, situations};
 use crate::cluster::{self, Cluster, etcd_call, etcd_command, etcd_result, root};
 use prost::Message as _;
 use synod_etcd::Command;
-use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, WatchRequest};
+use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, WatchRequest, WatchResponse};
 use synod_etcd::service::{Response, Rpc};
 use synod_service::member::{self, Message, TaskId, etcd};
 
@@ -12,6 +12,9 @@ pub(super) struct OpenCall {
     caller: Caller,
     /// The parts of a range that have arrived.
     parts: Vec<Response>,
+    /// The encoded pieces of a revision that have arrived, and the number of bytes that have not.
+    pieces: Vec<u8>,
+    missing: usize,
 }
 
 impl Etcd {
@@ -80,7 +83,7 @@ impl Etcd {
         if let cluster::Output::Part(member::Response::Etcd(part)) = output {
             return self.receive_part(cluster, index, call, part);
         }
-        let OpenCall { caller, parts } = self.calls.remove(&call).expect("a call ends once");
+        let OpenCall { caller, parts, .. } = self.calls.remove(&call).expect("a call ends once");
         let output = match output {
             cluster::Output::End(result) => Output::Done(etcd_result(result).map(|last| joined(parts, last))),
             _ => Output::Lost,
@@ -99,6 +102,18 @@ impl Etcd {
                     cluster.stall(call, cluster.run.now + cluster.run.script.election.0);
                 }
             }
+            etcd::Response::Message(Response::WatchPiece { piece, whole_len }, _) => {
+                assert_eq!(whole_len.is_some(), open.missing == 0, "exactly the first piece has the length");
+                let missing = whole_len.map_or(open.missing, |len| len as usize);
+                open.missing = missing.checked_sub(piece.encoded_len()).expect("it has its announced length");
+                open.pieces.extend(piece.encode_to_vec());
+                if open.missing == 0 {
+                    cluster.run.reach(situations::REVISION_IN_PIECES);
+                    let whole = WatchResponse::decode(&std::mem::take(&mut open.pieces)[..]);
+                    self.dispatch(cluster, index, caller, Output::Watched(whole.expect("it is one message")));
+                }
+            }
+            _ if open.missing > 0 => panic!("a response interrupts the pieces of another: {part:?}"),
             etcd::Response::Message(response, _) => {
                 self.dispatch(cluster, index, caller, Output::Sent(response))
             }
@@ -120,7 +135,7 @@ impl Etcd {
         login: member::Caller,
     ) {
         let call = cluster.call(index, login, member::Request::Etcd(request));
-        self.calls.insert(call, OpenCall { caller, parts: Vec::new() });
+        self.calls.insert(call, OpenCall { caller, parts: Vec::new(), pieces: Vec::new(), missing: 0 });
     }
 
     fn call_of(&self, caller: Caller) -> Option<TaskId> {

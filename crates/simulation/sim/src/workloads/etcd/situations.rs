@@ -16,6 +16,7 @@ situations! {
         CANDIDATE_RESUMED = "candidate kept its place in a repeated call",
         LEADER_OBSERVED = "leader of an election observed",
         SENT_IN_PARTS = "range sent in parts",
+        REVISION_IN_PIECES = "revision sent to a watcher in pieces",
         LIST_CONTINUED = "next page of a list requested",
         READ_BESIDE_COMPACTION = "revision compacted during a long read",
         READ_BESIDE_WRITES = "keys changed during a long read",

@@ -7,6 +7,7 @@ mod call;
 mod range;
 pub(crate) mod routes;
 pub(crate) mod schema;
+mod watch;
 
 use crate::handle::Handle;
 use crate::net::grpc::add_reason;
@@ -22,6 +23,7 @@ use synod_etcd::{Code, Refusal};
 use synod_service::member::Limit;
 use synod_service::member::sharing::Resource;
 use tokio::sync::mpsc;
+use watch::Joiner;
 
 /// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is
 /// reached.
@@ -66,14 +68,15 @@ async fn forward(
     let body = upload.finish().await.map_err(unreadable)?;
 
     let values_max = handle.config().json_values_max;
-    let requests = convert(body.len(), move || schema::requests(&body, method, values_max)).await?;
+    let mut requests = convert(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(handle, caller, &streamed, &head.headers, requests).await?;
         return range::join(handle, responses, method, &caller.connection).await;
     }
+    let joiner = Joiner::of(method, &mut requests);
     let mut responses = Responses::to(handle, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
-        return Ok(stream(handle, responses, method, &caller.connection).await);
+        return Ok(stream(handle, (responses, joiner), method, &caller.connection).await);
     }
     let message = responses.next().await?.unwrap_or_default();
     let json = convert(message.len(), move || schema::response(message, method)).await?;
@@ -114,7 +117,7 @@ fn refused(refusal: &Refusal) -> Response<Content> {
 /// Responds with one line for each message of a call.
 async fn stream(
     handle: &Handle,
-    mut responses: Responses,
+    mut responses: (Responses, Option<Joiner>),
     method: &'static prost_reflect::MethodDescriptor,
     client: &Arc<ClientConnection>,
 ) -> Response<Content> {
@@ -150,9 +153,12 @@ async fn stream(
 }
 
 async fn next_line(
-    responses: &mut Responses,
+    (responses, joiner): &mut (Responses, Option<Joiner>),
     method: &'static prost_reflect::MethodDescriptor,
 ) -> Result<Option<String>, Refusal> {
+    if let Some(joiner) = joiner {
+        return joiner.next(responses, method).await;
+    }
     let Some(message) = responses.next().await? else { return Ok(None) };
     convert(message.len(), move || {
         let result = schema::response(message, method)?;
