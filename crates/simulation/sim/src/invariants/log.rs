@@ -400,6 +400,12 @@ impl Checkers {
         // `settled` applies only to the unchanged part of the log.
         let kept = fresh.last().map_or(last, |(index, ..)| index - 1);
         self.members[at].settled = self.members[at].settled.min(kept);
+        // The disk has the old entries until the next sync, so it does not hold those that replace them.
+        let is_known =
+            |(index, epoch, _): &&(u64, u64, u64)| *epoch != UNSEEN && *index > self.chosen.len() as u64;
+        if let Some((index, ..)) = fresh.iter().rfind(is_known).filter(|_| self.members[at].role.is_some()) {
+            self.members[at].durable = self.members[at].durable.min(index - 1);
+        }
         for (index, epoch, digest) in fresh.drain(..).rev() {
             let log = &mut self.members[at].log;
             let previous = if index > 1 && !self.by_position { log[index as usize - 2] } else { 0 };

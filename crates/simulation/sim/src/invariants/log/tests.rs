@@ -97,6 +97,32 @@ fn a_commit_without_a_majority_of_disks_is_found() {
 }
 
 #[test]
+fn an_entry_that_replaces_a_synced_one_is_not_on_the_disk_before_the_next_sync() {
+    struct Replaced(Payload);
+    impl LogView for Replaced {
+        fn entry(&self, _: Index) -> Option<(Epoch, &Payload)> {
+            Some((Epoch(1), &self.0))
+        }
+    }
+
+    for (is_synced, expected) in [(true, &[][..]), (false, &["durability"])] {
+        let mut checkers = Checkers::new(LogProtocol::of::<MultiPaxos>(), 0..3, 3, 16);
+        for (member, epoch) in [(0, 1), (1, 2)] {
+            checkers.members[usize::from(member)] =
+                Shadow { log: vec![epoch], role: Some(Role::Follower), ..Shadow::default() };
+            checkers.on_synced(member, 1, true);
+        }
+        let follower = LogStatus { last: Index(1), last_epoch: Epoch(1), ..status(Role::Follower, 3) };
+        checkers.observe(1, 1, &Replaced(Payload::Command("a".into())), &follower);
+        if is_synced {
+            checkers.on_synced(1, 1, true);
+        }
+        checkers.on_committed(2, 0, &committed(&["a"]), &status(Role::Leader, 3));
+        assert_eq!(promises(&checkers), expected);
+    }
+}
+
+#[test]
 fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
     let with = |mut checkers: Checkers, digest: u64| {
         for member in 0..3 {
