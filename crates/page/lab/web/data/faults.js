@@ -38,6 +38,7 @@ const FAULTS = {
   'figure-8':
     'A new leader copies an old entry to a majority, but none of its own (the Raft paper, figure 8).',
   deposed: 'An isolated former leader still receives requests.',
+  'stale-replies': 'Votes and acknowledgements arrive one or two elections late.',
   'members-change': 'Nodes join and leave while others crash.',
   'member-replaced': 'A node loses its disk, and a new node replaces it.',
   'lease-drift': 'Reads use leases, and clocks differ by as much as leases allow.',

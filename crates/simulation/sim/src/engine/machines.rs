@@ -260,6 +260,11 @@ impl<'a> dyn Machines<'a> + '_ {
                 let delayed = self.run_mut().network.delay(*message, span.0);
                 self.report_change(action, delayed.is_some());
             }
+            Action::Hold { from, to, by, during } => {
+                let run = self.run_mut();
+                run.network.hold(from.0 - 1, to.0 - 1, by.0, run.now + during.0);
+                self.fault("hold", Some(*from), Some(*to), action);
+            }
             Action::Duplicate(message) => self.duplicate(action, *message),
             Action::Recover => self.recover(),
         }

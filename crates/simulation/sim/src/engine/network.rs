@@ -70,6 +70,9 @@ struct Link {
     /// Number of messages sent. It selects the random numbers for the next one.
     sent: u64,
     last_arrival: u64,
+    /// Messages that are sent before the virtual time `held_until` leave `held_by` later, in nanoseconds.
+    held_until: u64,
+    held_by: u64,
     /// True if the sender has identified itself since its last start. Nothing is delivered before that.
     introduced: bool,
 }
@@ -145,6 +148,8 @@ impl Network {
             alive: 0,
             sent: 0,
             last_arrival: 0,
+            held_until: 0,
+            held_by: 0,
             introduced: false,
         };
         Network {
@@ -181,8 +186,17 @@ impl Network {
         }
     }
 
-    /// Ends loss, duplication and reordering, and restores the latency that the script began with.
+    /// Holds back each message that is sent on a link before the virtual time `until`, for `by` nanoseconds.
+    /// Later datagrams overtake it, and it survives a cut that heals before it leaves.
+    pub(crate) fn hold(&mut self, from: u8, to: u8, by: u64, until: u64) {
+        let link = self.link(from, to);
+        link.held_by = by;
+        link.held_until = until;
+    }
+
+    /// Ends loss, duplication, reordering and holding, and restores the latency that the script began with.
     pub(crate) fn clear_faults(&mut self) {
+        self.links.iter_mut().for_each(|link| link.held_until = 0);
         let none = Share(0);
         self.conditions =
             Conditions { loss: none, duplicate: none, reorder: none, late: none, ..self.initial };
@@ -213,7 +227,8 @@ impl Network {
         let happens = |share: Share, rng: &mut synod_protocols::Rng| {
             share.0 > 0 && rng.chance(share.0.into(), 1_000_000)
         };
-        let mut arrives = now + draw(conditions.latency, &mut rng);
+        let sent = if now < link.held_until { now + link.held_by } else { now };
+        let mut arrives = sent + draw(conditions.latency, &mut rng);
         if happens(conditions.loss, &mut rng) {
             if streams {
                 self.break_link(from, to, arrives, queue);
@@ -225,12 +240,11 @@ impl Network {
             arrives += (0..rng.between(1, 8)).map(|_| draw(conditions.latency, &mut rng)).sum::<u64>();
         } else if happens(conditions.late, &mut rng) {
             arrives += rng.below(LATE_MAX.0);
-        } else {
+        } else if streams || sent == now {
             arrives = arrives.max(link.last_arrival + 1);
             link.last_arrival = arrives;
         }
         let session = link.session;
-        let sent = now;
         let copy = happens(conditions.duplicate, &mut rng).then(|| {
             let arrives = arrives + draw(conditions.latency, &mut rng);
             let flying = Flying { number: number + 1, from, to, session, sent, arrives, lost: false };
@@ -590,6 +604,19 @@ mod tests {
         network.on_crash(2000, 1, &mut queue);
         let (arrived, lost, _) = drain(&mut network, &mut queue);
         assert_eq!((arrived, lost), (vec![2], vec!["connection lost"]));
+    }
+
+    #[test]
+    fn a_held_datagram_is_overtaken_and_survives_a_cut_but_a_stream_keeps_its_order() {
+        for (transport, is_cut, order) in [("datagrams", true, [2, 1]), ("streams", false, [1, 2])] {
+            let (mut network, mut queue) = connected(&format!("transport {transport}"));
+            network.hold(0, 1, Span::secs(1).0, 2000);
+            network.send(1000, 0, 1, 1, &mut queue);
+            network.set_cut(2000, 0, 1, is_cut, &mut queue);
+            network.set_cut(3000, 0, 1, false, &mut queue);
+            network.send(4000, 0, 1, 2, &mut queue);
+            assert_eq!(drain(&mut network, &mut queue).0, order, "{transport}");
+        }
     }
 
     #[test]

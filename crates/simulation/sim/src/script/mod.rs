@@ -380,6 +380,17 @@ pub enum Action {
     Lose(u64),
     /// Delays a message in flight by this time.
     Delay(u64, Span),
+    /// Holds back the messages that are sent on a link from now on.
+    Hold {
+        /// Sender.
+        from: Member,
+        /// Receiver.
+        to: Member,
+        /// Time for which each message is held.
+        by: Span,
+        /// Time after which new messages are no longer held.
+        during: Span,
+    },
     /// Duplicates a message in flight.
     Duplicate(u64),
     /// Ends all faults: heals links, restarts and resumes members, and repairs disks and clocks.

@@ -301,6 +301,7 @@ at 6s twin n2
 at 6s swap n2
 at 6s lose m17
 at 6s delay m17 50ms
+at 6s hold n2 -> n1 800ms during 50ms
 at 6s duplicate m17
 at 7s recover
 ";

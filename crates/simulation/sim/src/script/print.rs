@@ -92,6 +92,7 @@ impl fmt::Display for Action {
             Action::Twin(target) => write!(f, "twin {target}"),
             Action::Swap(target) => write!(f, "swap {target}"),
             Action::Lose(message) => write!(f, "lose m{message}"),
+            Action::Hold { from, to, by, during } => write!(f, "hold {from} -> {to} {by} during {during}"),
             Action::Delay(message, span) => write!(f, "delay m{message} {span}"),
             Action::Duplicate(message) => write!(f, "duplicate m{message}"),
             Action::Recover => f.write_str("recover"),

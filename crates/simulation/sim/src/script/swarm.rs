@@ -9,6 +9,7 @@
 
 mod fault;
 mod service;
+mod stale_replies;
 mod state_faults;
 mod stories;
 
@@ -102,6 +103,9 @@ fn settings(seed: u64, swarm: &Swarm) -> (Script, Rng, Option<Fault>) {
     // The state grows with a run. In a long one, so many parts would take longer than progress may.
     if script.segment == 4 << 10 && swarm.until <= Span::secs(10) {
         script.limits.part_bytes = 2 << 10;
+    }
+    if only == Some(Fault::StaleReplies) {
+        stale_replies::configure(&mut script, &mut rng);
     }
     if let Some(fault) = only.filter(|fault| fault.has_leases()) {
         set_leases(&mut script, &mut rng, fault);
@@ -223,6 +227,8 @@ fn set_leases(script: &mut Script, rng: &mut Rng, fault: Fault) {
 struct Draft {
     rng: Rng,
     nodes: u8,
+    /// Initial size of the first group, which serves the requests of a script.
+    first_group_size: u8,
     election: u64,
     datagrams: bool,
     fair: Delay,
@@ -267,6 +273,7 @@ impl Draft {
         Draft {
             rng,
             nodes: script.initial_size(),
+            first_group_size: script.nodes,
             election: script.election.0,
             datagrams: script.transport == Transport::Datagrams,
             fair: script.latency,
@@ -404,7 +411,12 @@ impl Draft {
                 self.push(at, Action::Clock(one, ClockFault::Jump(jump)));
             }
             Fault::Storm => self.storm(at),
-            Fault::Duel | Fault::Relay | Fault::Figure8 | Fault::Deposed | Fault::LeaseBroken => {
+            Fault::Duel
+            | Fault::Relay
+            | Fault::Figure8
+            | Fault::Deposed
+            | Fault::StaleReplies
+            | Fault::LeaseBroken => {
                 self.tell(at, kind);
             }
             Fault::Churn => self.change_members(at),

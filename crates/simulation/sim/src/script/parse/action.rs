@@ -53,6 +53,7 @@ impl Line<'_> {
                 let message = self.message("at 5s delay m17 50ms")?;
                 Action::Delay(message, self.span("a delay", Span(1), DELAY_MAX, "at 5s delay m17 50ms")?)
             }
+            "hold" => self.hold()?,
             "propose" => {
                 let value = self.word("a value", "at 6s propose hello")?.to_owned();
                 let on =
@@ -65,11 +66,23 @@ impl Line<'_> {
                 return Err(unknown(
                     other,
                     "crash, restart, pause, resume, cut, heal, partition, isolate, topology, clock, disk, latency, loss, \
-                     duplicate, reorder, late, add, promote, remove, transfer, propose, put, get, delete, timeout, twin, swap, lose, delay or recover",
+                     duplicate, reorder, late, add, promote, remove, transfer, propose, put, get, delete, \
+                     timeout, twin, swap, lose, delay, hold or recover",
                     "at 3s crash leader",
                 ));
             }
         })
+    }
+
+    fn hold(&mut self) -> Parsed<Action> {
+        let example = "at 5s hold n2 -> n1 800ms during 50ms";
+        let (from, to, OneWay::Yes) = self.link(example)? else {
+            return Err(format!("`hold` needs the direction of a link; for example: `{example}`"));
+        };
+        let by = self.span("a delay", Span(1), DELAY_MAX, example)?;
+        self.literal("during", example)?;
+        let during = self.span("a duration", Span(1), DURATION_MAX, example)?;
+        Ok(Action::Hold { from, to, by, during })
     }
 
     fn hand(&mut self, verb: &str) -> Parsed<Action> {

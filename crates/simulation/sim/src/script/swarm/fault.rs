@@ -76,6 +76,9 @@ pub enum Fault {
     Figure8,
     /// An isolated leader with a slow clock still receives client requests.
     Deposed,
+    /// Votes and acknowledgements are held back across one or two elections, until their receiver campaigns
+    /// or leads again.
+    StaleReplies,
     /// Members join, leave and transfer leadership, while others crash and links are cut.
     Churn,
     /// One of a minority of members loses its disk, is removed, and is replaced by a new member.
@@ -126,7 +129,7 @@ pub enum Expected {
 
 impl Fault {
     /// All faults for replicated logs, in the order of the matrix.
-    pub const ALL: [Fault; 47] = [
+    pub const ALL: [Fault; 48] = [
         Fault::Crash,
         Fault::CrashLeader,
         Fault::CrashTwice,
@@ -159,6 +162,7 @@ impl Fault {
         Fault::Relay,
         Fault::Figure8,
         Fault::Deposed,
+        Fault::StaleReplies,
         Fault::Late,
         Fault::Slow,
         Fault::Churn,
@@ -204,7 +208,7 @@ impl Fault {
     }
 
     pub(super) fn is_story(self) -> bool {
-        Fault::STORIES.contains(&self) || self == Fault::LeaseBroken
+        Fault::STORIES.contains(&self) || matches!(self, Fault::StaleReplies | Fault::LeaseBroken)
     }
 
     /// Returns the faults to draw from in a script that tests this one. Membership changes and leases need
@@ -305,6 +309,7 @@ impl Fault {
             Fault::Relay => "relay",
             Fault::Figure8 => "figure-8",
             Fault::Deposed => "deposed",
+            Fault::StaleReplies => "stale-replies",
             Fault::Churn => "members-change",
             Fault::Replaced => "member-replaced",
             Fault::LeaseDrift => "lease-drift",

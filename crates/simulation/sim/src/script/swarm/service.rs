@@ -2,7 +2,8 @@
 //! and faults whose combination the service must tolerate.
 
 use super::{
-    Draft, Expected, Fault, SETTLE, Swarm, faults_end, protocol_swarm, set_leases, settings, state_faults,
+    Draft, Expected, Fault, SETTLE, Swarm, faults_end, protocol_swarm, set_leases, settings, stale_replies,
+    state_faults,
 };
 use crate::script::dice::{Purpose, dice, pick};
 use crate::script::parse::SEGMENT_BYTES_MIN;
@@ -31,6 +32,13 @@ pub struct Drawn {
 ///
 /// With only one kind of fault and no required API, it is the script of [`swarm`](super::swarm).
 pub fn service_swarm(seed: u64, swarm: &Swarm, required: &[Api]) -> Drawn {
+    // Other faults almost never let an old reply arrive at the moment when it could be counted. So this
+    // scenario has a ninth of the seeds, and two thirds of those to itself.
+    let has_stale_replies = seed % 9 == 8 && swarm.only.is_none() && required.is_empty() && swarm.nodes > 2;
+    if has_stale_replies && seed % 27 != 26 {
+        return protocol_swarm(seed, &Swarm { only: Some(Fault::StaleReplies), ..swarm.clone() });
+    }
+
     let (mut script, fault_rng, story) = settings(seed, swarm);
     let rng = &mut dice(seed, Purpose::Swarm, 4, 0, 0);
     // Stories depend on exact timing, which other clients and faults would disturb.
@@ -60,7 +68,8 @@ pub fn service_swarm(seed: u64, swarm: &Swarm, required: &[Api]) -> Drawn {
     draw_wall_clocks(&mut script, rng);
     fit_to_load(&mut script);
 
-    let kinds = swarm.only.map_or_else(|| draw_faults(&mut script, rng), |fault| vec![fault]);
+    let kinds =
+        swarm.only.map_or_else(|| draw_faults(&mut script, rng, has_stale_replies), |fault| vec![fault]);
     let mut faults = Draft::new(fault_rng, &script, faults_end(&script), &kinds);
     // Faults during the setup test joining, but leave little time for the clients.
     if script.has_keyspaces() && rng.chance(2, 3) {
@@ -224,9 +233,15 @@ fn fit_to_load(script: &mut Script) {
 
 /// Draws kinds of faults that are tolerated together, and makes the settings that they need. The first kind
 /// is the most frequent one, and decides which others are possible.
-fn draw_faults(script: &mut Script, rng: &mut Rng) -> Vec<Fault> {
-    let all: Vec<Fault> = Fault::tolerated().collect();
-    let first = if rng.chance(1, 2) { pick(rng, &Fault::FAVOURED) } else { pick(rng, &all) };
+fn draw_faults(script: &mut Script, rng: &mut Rng, has_stale_replies: bool) -> Vec<Fault> {
+    let all: Vec<Fault> = Fault::tolerated().filter(|kind| *kind != Fault::StaleReplies).collect();
+    let first = if has_stale_replies {
+        Fault::StaleReplies
+    } else if rng.chance(1, 2) {
+        pick(rng, &Fault::FAVOURED)
+    } else {
+        pick(rng, &all)
+    };
     let mut kinds = vec![first];
     for _ in 0..pick(rng, &[1, 2, 4, 12, 40]) {
         let other = pick(rng, &all);
@@ -246,6 +261,9 @@ fn draw_faults(script: &mut Script, rng: &mut Rng) -> Vec<Fault> {
             Fault::Duplicate | Fault::Reorder | Fault::Late => script.transport = Transport::Datagrams,
             _ => {}
         }
+    }
+    if has_stale_replies {
+        stale_replies::configure(script, rng);
     }
     kinds
 }

@@ -22,6 +22,7 @@ impl Draft {
             Fault::Duel if self.nodes >= 3 => self.duel(at),
             Fault::Figure8 if self.nodes >= 5 => self.figure_8(at),
             Fault::Deposed | Fault::LeaseBroken => self.deposed(at),
+            Fault::StaleReplies if self.first_group_size >= 3 => self.stale_replies(at),
             _ => self.relay(at),
         }
     }
@@ -194,7 +195,7 @@ impl Draft {
     }
 
     /// Heals all links and restarts all members.
-    fn all_well(&mut self, at: u64) -> u64 {
+    pub(super) fn all_well(&mut self, at: u64) -> u64 {
         self.push(at, Action::HealAll);
         self.push(at, Action::Restart(Target::All));
         at
