@@ -104,6 +104,9 @@ fn simulation(remembers: bool) -> Simulation<Lock> {
                 None => Ok(()),
             }
         })
+        .premise("two members hold the lock in turn", |moment| {
+            moment.events.iter().any(|told| told.by != moment.events[0].by)
+        })
 }
 
 /// Checks every schedule in which the lock is requested twice, and one member crashes and restarts.

@@ -50,6 +50,7 @@
 //!
 //! A timely network has to deliver, so it is searched without them.
 
+mod exercised;
 mod model;
 mod run;
 mod search;

@@ -238,6 +238,12 @@ impl Run {
         self.in_flight.clear();
     }
 
+    /// Puts the earlier messages that `is_wanted` accepts in flight again, as if the network had held back a
+    /// copy of each.
+    pub fn resend(&mut self, is_wanted: impl Fn(&Letter) -> bool) {
+        self.in_flight.extend(self.letters.iter().filter(|letter| is_wanted(letter)).cloned());
+    }
+
     /// Returns the step that delivers a message, if it was sent.
     pub(crate) fn delivery(&self, letter: &Letter) -> Option<Step> {
         let Letter { from, to, name, .. } = *letter;

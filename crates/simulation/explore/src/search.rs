@@ -65,6 +65,9 @@ pub struct Coverage {
     pub memory_bytes: usize,
     /// Situations that the monitor has reported.
     pub situations: BTreeSet<&'static str>,
+    /// The bounds without the requests that no member accepted, and with zero for each kind of fault that
+    /// had no effect in any schedule.
+    pub exercised: Bounds,
 }
 
 impl Coverage {
@@ -116,6 +119,7 @@ pub fn explore(start: &Run, bounds: &Bounds, search: &Search<'_>) -> (Exploratio
     let first = lookups[0].first(start, bounds);
     let mut visit = Visit {
         search,
+        bounds,
         is_reduced: search.is_reduced && !model.is_timely,
         shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
         frontier: Vec::new(),
@@ -189,6 +193,7 @@ enum End {
 
 struct Visit<'a> {
     search: &'a Search<'a>,
+    bounds: &'a Bounds,
     is_reduced: bool,
     shards: Vec<Mutex<Shard>>,
     /// The states of the current depth, with their shard and entry.
@@ -241,6 +246,7 @@ impl Visit<'_> {
                     }
                 }
             }
+            lookup.tables().exercised.add(lookup.exercised, true);
             self.states.fetch_add(rest.len().min(CHUNK), Relaxed);
         }
     }
@@ -269,6 +275,7 @@ impl Visit<'_> {
                 + caches
                 + 2 * size_of_val(&*self.frontier),
             situations: tables.reached.clone(),
+            exercised: tables.exercised.of(self.bounds),
         }
     }
 

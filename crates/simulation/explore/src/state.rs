@@ -1,5 +1,6 @@
 //! States of the whole model, by numbers, and the steps between them.
 
+use crate::exercised::Exercised;
 use crate::model::member::Manner;
 use crate::model::{Bounds, MEMBERS_MAX};
 use crate::run::Run;
@@ -96,6 +97,22 @@ pub(crate) struct Act {
     pub(crate) leaves_copy: bool,
 }
 
+impl Act {
+    /// Notes that the step was taken. Pauses, stalls and duplicates are offered only where they have an
+    /// effect. A partition has one only when it stops a message.
+    fn note_in(self, exercised: &mut Exercised) {
+        if let Kind::Request(index) = self.kind {
+            exercised.add(Exercised::request(index), true);
+        }
+        exercised.add(Exercised::TIMEOUT, self.kind == Kind::Timeout);
+        exercised.add(Exercised::CRASH, self.kind == Kind::Crash);
+        exercised.add(Exercised::RESTART, self.kind == Kind::Restart);
+        exercised.add(Exercised::PAUSE, self.manner.is_late);
+        exercised.add(Exercised::STALL, self.manner.is_stalled);
+        exercised.add(Exercised::DUPLICATE, self.leaves_copy);
+    }
+}
+
 impl Lookup<'_> {
     pub(crate) fn first(&mut self, run: &Run, bounds: &Bounds) -> State {
         let mut tables = self.tables();
@@ -169,7 +186,9 @@ impl Lookup<'_> {
     /// while a message between running members is in flight, and then those with the earliest deadline.
     fn keep_timely(&mut self, state: &State, deliveries: &mut Vec<(Act, Move)>) -> u8 {
         let members: Vec<_> = self.model.ids().zip(state.key.members).map(|(_, n)| self.member(n)).collect();
+        let offered = deliveries.len();
         deliveries.retain(|(act, taken)| state.left.isolated & (1 << act.member | 1 << taken.from) == 0);
+        self.exercised.add(Exercised::PARTITION, deliveries.len() < offered);
         if deliveries.iter().any(|(_, taken)| members[usize::from(taken.from)].process().is_some()) {
             return 0;
         }
@@ -201,6 +220,7 @@ impl Lookup<'_> {
         if let Some(observations) = taken.observations {
             key.monitor = self.check(key.monitor, act.member, observations)?;
         }
+        act.note_in(&mut self.exercised);
         Ok(State { key, left: state.left.after(act).expect("it was offered"), network })
     }
 

@@ -1,5 +1,6 @@
 //! Numbers for members, monitors and messages, and the stored results of their steps.
 
+use crate::exercised::Exercised;
 use crate::model::member::{Input, Letter, Manner, Node, Reaction};
 use crate::model::{AnyMonitor, Bounds, Model, Observations};
 use crate::run::Run;
@@ -95,6 +96,7 @@ pub(crate) struct Tables {
     moves: Map<(u32, Kind, Manner), Option<Move>>,
     checks: Map<(u32, u8, u32), Result<u32, Dead>>,
     pub(crate) reached: BTreeSet<&'static str>,
+    pub(crate) exercised: Exercised,
     /// True if a message got no number, and was dropped. The search must then stop.
     pub(crate) has_overflowed: bool,
 }
@@ -143,6 +145,8 @@ pub(crate) struct Lookup<'a> {
     pub(crate) model: &'a Model,
     pub(crate) requests: &'a [String],
     elections_max: usize,
+    /// The steps of this thread, which the search adds to the tables from time to time.
+    pub(crate) exercised: Exercised,
     tables: &'a Mutex<Tables>,
     moves: Map<(u32, Kind, Manner), Option<Move>>,
     checks: Map<(u32, u8, u32), Result<u32, Dead>>,
@@ -157,6 +161,7 @@ impl<'a> Lookup<'a> {
             model: start.model(),
             requests: &bounds.requests,
             elections_max,
+            exercised: Exercised::default(),
             tables,
             moves: Map::default(),
             checks: Map::default(),
@@ -290,6 +295,7 @@ impl<'a> Lookup<'a> {
         let digest = next.digest();
         let mut tables = self.tables();
         tables.reached.extend(reached);
+        tables.exercised.add(Exercised::ELECTION, next.elections() > monitor.elections());
         Ok((tables.monitors.number(digest, Arc::clone(&next)), next))
     }
 }

@@ -45,7 +45,7 @@ pub use worlds::processes::{
     Applied, MemberConfig, Moment, Replica, SharedProcess, Simulated, Simulation, Told,
 };
 pub use worlds::proofs::log::SharedLog;
-pub use worlds::proofs::{Answer, Counterexample, Proof, Report};
+pub use worlds::proofs::{Answer, Counterexample, Invariant, Proof, Report, Untested};
 pub use worlds::system::{Engine, System, SystemInput};
 pub use worlds::{
     PROTOCOLS, PROVED, UnknownProtocol, bank, case, flp, paused_holder, proofs, replay, run, run_with, weak,

@@ -215,7 +215,8 @@ fn check<'a>(options: &Prove, proof: &'a Proof, began: Instant) -> Report<'a> {
     })
 }
 
-fn to_json(Report { proof, answer, coverage }: &Report<'_>, seconds: f64, page: Option<String>) -> Value {
+fn to_json(report: &Report<'_>, seconds: f64, page: Option<String>) -> Value {
+    let Report { proof, answer, coverage } = report;
     let Bounds { requests, timeouts, elections, pauses, duplicates, stalls, crashes, restarts, partitions } =
         &proof.bounds;
     let mut value = json!({
@@ -226,7 +227,8 @@ fn to_json(Report { proof, answer, coverage }: &Report<'_>, seconds: f64, page: 
             "duplicates": duplicates, "stalls": stalls, "crashes": crashes, "restarts": restarts,
             "partitions": partitions,
         },
-        "invariants": proof.invariants, "assumptions": proof.assumptions(), "situations": coverage.situations,
+        "exercised": report.exercised(), "invariants": report.invariants(), "untested": report.untested(),
+        "assumptions": proof.assumptions(), "situations": coverage.situations,
         "states": coverage.states, "depth": coverage.depth, "seconds": seconds,
         "collision-probability": coverage.collision_probability(),
     });

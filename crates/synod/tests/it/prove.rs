@@ -41,6 +41,19 @@ fn each_answer_has_its_exit_code_and_its_evidence() {
 }
 
 #[test]
+fn a_verdict_claims_only_what_was_exercised() {
+    let (_, text) = synod("prove raft --case first --threads 1");
+    let line = |label| text.lines().find(|line| line.trim_start().starts_with(label)).unwrap_or_default();
+    assert!(line("invariants").contains("durability") && !line("invariants").contains("reads"), "{text}");
+    assert!(line("exercised").contains("disk stalls") && line("untested").contains("completeness"), "{text}");
+
+    let (_, text) = synod("prove raft --case first --threads 1 --json");
+    let report: Value = serde_json::from_str(text.lines().next().unwrap_or_default()).expect("JSON");
+    assert!(!report["invariants"].to_string().contains("reads"), "{report}");
+    assert_eq!(report["untested"][1]["name"], "linearizability of reads");
+}
+
+#[test]
 fn raft_without_a_rule_loses_a_write_and_the_script_shows_it_again() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("lost.synod");

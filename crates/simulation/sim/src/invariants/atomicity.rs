@@ -12,6 +12,16 @@ pub(crate) struct Decisions {
 }
 
 impl Decisions {
+    /// True if no transaction is decided.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.decided.is_empty()
+    }
+
+    /// True if some machine has decided this transaction.
+    pub(crate) fn is_decided(&self, name: &str) -> bool {
+        self.decided.contains_key(name)
+    }
+
     /// Checks a decision that a machine has made or applied.
     pub(crate) fn on_decided(&mut self, id: NodeId, name: &str, decision: Decision) -> Result<(), String> {
         match *self.decided.entry(name.to_owned()).or_insert(decision) {

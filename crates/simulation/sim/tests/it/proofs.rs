@@ -5,8 +5,8 @@ use std::hash::Hash;
 use std::sync::{Arc, Mutex};
 use synod_protocols::{Effects, Fingerprint, Input, NodeId, Process, Recovery, Time};
 use synod_sim::{
-    Answer, Bounds, Counterexample, Coverage, Lines, NoTrace, PROTOCOLS, PROVED, Proof, Script, Search,
-    Simulation, message_format, proofs,
+    Answer, Bounds, Counterexample, Coverage, Lines, Moment, NoTrace, PROTOCOLS, PROVED, Proof, Script,
+    Search, Simulation, message_format, proofs,
 };
 
 fn proof(protocol: &str, case: &str) -> Proof {
@@ -173,6 +173,52 @@ fn bounds_that_miss_a_required_situation_give_no_proof() {
     assert!(gap(&add, &quick()).contains("becomes a voter"));
 }
 
+/// Returns the answer, the invariants that have passed, and the names of all that was not tested.
+fn verdict(proof: &Proof) -> (Answer, Vec<&'static str>, Vec<String>) {
+    let report = proof.check(&quick());
+    let untested = report.untested().into_iter().map(|it| it.name).collect();
+    (report.answer.clone(), report.invariants(), untested)
+}
+
+#[test]
+fn an_invariant_whose_premise_never_occurs_has_not_passed() {
+    let (answer, passed, untested) = verdict(&proof("raft", "first"));
+    assert_eq!(answer, Answer::Holds);
+    assert_eq!(untested, ["leader completeness", "linearizability of reads"]);
+    assert_eq!(passed.len(), 5);
+    assert!(verdict(&proof("raft", "lagging")).1.contains(&"linearizability of reads"));
+}
+
+#[test]
+fn a_proof_that_tests_no_invariant_is_incomplete() {
+    let with = |length| {
+        let simulation = listeners(false).invariant("any", |_| Ok(()));
+        let is_long =
+            move |moment: &Moment<'_, Listener>| moment.members.iter().any(|it| it.1.heard.len() == length);
+        verdict(&simulation.premise("it has heard enough", is_long).proof(Bounds::default()))
+    };
+    assert_eq!(with(3), (Answer::Holds, vec!["any"], vec![]));
+    let (answer, passed, untested) = with(4);
+    assert_eq!((answer.name(), passed, untested), ("incomplete", vec![], vec!["any".to_owned()]));
+}
+
+#[test]
+fn a_fault_or_a_request_without_an_effect_is_untested() {
+    // A listener has no timer, and nothing restarts unless it has crashed.
+    let bounds = Bounds { timeouts: 1, restarts: 1, duplicates: 1, stalls: 1, ..Bounds::default() };
+    let simulation = listeners(false).invariant("any", |_| Ok(()));
+    assert_eq!(verdict(&simulation.proof(bounds)).2, ["timeouts", "restarts"]);
+
+    // Without a timeout, there is no leader that could accept a request.
+    let mut first = proof("raft", "first");
+    first.bounds.timeouts = 0;
+    assert!(verdict(&first).2.ends_with(&["request x", "elections", "disk stalls"].map(String::from)));
+
+    let mut partition = proof("3pc", "partition");
+    partition.bounds.requests.clear();
+    assert!(verdict(&partition).2.contains(&"partitions".into()));
+}
+
 #[test]
 fn a_pause_is_visited_if_it_changes_only_the_contents_of_an_event() {
     let simulation = listeners(false).invariant("prompt", |moment| {
@@ -205,6 +251,7 @@ fn transactions_hold_under_crashes() {
         let proof = proof(protocol, case);
         let report = proof.check(&quick());
         assert_eq!(report.answer, Answer::Holds, "{report}");
+        assert_eq!(report.invariants().len(), proof.invariants.len(), "{report}");
     }
 }
 

@@ -7,7 +7,7 @@ use super::world::transfer;
 use super::{BALANCE, Protocol};
 use crate::invariants::atomicity::Decisions;
 use crate::report::event::NodeState;
-use crate::worlds::proofs::{Proof, words};
+use crate::worlds::proofs::{Invariant, Proof, words};
 use std::time::Duration;
 use synod_explore::{Bounds, Broken, Happening, Member, Model, Monitor, Role, Run};
 use synod_protocols::commit::Decision;
@@ -26,8 +26,14 @@ const ABORTED: &str = "a transfer aborts";
 const CRASHED_IN_DOUBT: &str = "a member crashes while a bank holds locks";
 const DECIDED_ALONE: &str = "a bank learns the outcome while the coordinator is down";
 const CRASHED_MIDWAY: &str = "the orchestrator crashes while money is under way";
+const COMPARED: &str = "the outcome of a transfer is reported again";
+const COUNTED: &str = "the money is counted after a transfer";
 const WRITE_LOST: &str = "a crash loses an unsynced write";
 const REFUSED_AFTER_WORK: &str = "a gateway refuses a request whose work its bank has done";
+
+const ATOMICITY: Invariant = Invariant { name: "atomicity", premise: COMPARED };
+const CONSERVATION: Invariant = Invariant { name: "conservation of money", premise: COUNTED };
+const NON_BLOCKING: Invariant = Invariant { name: "non-blocking", premise: CRASHED_IN_DOUBT };
 
 /// The case in which the banks are behind gateways.
 const REFUSAL: &str = "refusal";
@@ -124,10 +130,7 @@ fn proof(protocol: Protocol, case: &'static str, bounds: Bounds, required: Vec<&
         } else {
             "transfer reverse overdraft"
         }),
-        invariants: ["atomicity", "conservation of money"]
-            .into_iter()
-            .chain(is_timed.then_some("non-blocking"))
-            .collect(),
+        invariants: [ATOMICITY, CONSERVATION].into_iter().chain(is_timed.then_some(NON_BLOCKING)).collect(),
         required,
         is_negative: false,
         model: Model::new(BankMonitor::default(), members),
@@ -246,10 +249,13 @@ impl Monitor for BankMonitor {
     type Observation = Seen;
 
     fn check(&mut self, id: NodeId, seen: &Seen, reached: &mut Vec<&'static str>) -> Result<(), Broken> {
-        let split = |detail| Broken { invariant: "atomicity", detail };
+        let split = |detail| Broken { invariant: ATOMICITY.name, detail };
         let [.., coordinator] = self.members;
+        if let Seen::Decided(name, _) | Seen::Applied(name, _) = seen {
+            reached.extend(self.decisions.is_decided(name).then_some(COMPARED));
+        }
         match seen {
-            Seen::Holds(holdings) => return self.on_step(id, *holdings),
+            Seen::Holds(holdings) => return self.on_step(id, *holdings, reached),
             Seen::Decided(name, decision) => {
                 reached.push(if *decision == Decision::Commit { COMMITTED } else { ABORTED });
                 self.decisions.on_decided(id, name, *decision).map_err(split)?;
@@ -258,7 +264,7 @@ impl Monitor for BankMonitor {
                 reached.extend(coordinator.is_none().then_some(DECIDED_ALONE));
                 self.decisions.on_applied(id, name, *decision).map_err(split)?;
                 self.decisions.on_decided(id, name, *decision).map_err(split)?;
-                self.check_money()?;
+                self.check_money(reached)?;
             }
             Seen::Intercepted => {
                 let bank = self.members[id.0 as usize - 1];
@@ -281,28 +287,30 @@ impl Monitor for BankMonitor {
 }
 
 impl BankMonitor {
-    fn on_step(&mut self, id: NodeId, now: Holdings) -> Result<(), Broken> {
+    fn on_step(&mut self, id: NodeId, now: Holdings, reached: &mut Vec<&'static str>) -> Result<(), Broken> {
         let own = &mut self.members[id.0 as usize - 1];
         let has_ended = own.is_some_and(|before| before.has_locks) && !now.has_locks;
         let since = own.and_then(|before| before.locked_at);
         *own = Some(Holdings { locked_at: now.locked_at.and(since).or(now.locked_at), ..now });
         if now.locked_at.zip(since).is_some_and(|(now, since)| now.since(since) >= BLOCKED_AFTER) {
             let detail = format!("{id} has held its locks for {BLOCKED_AFTER:?}, and still cannot decide");
-            return Err(Broken { invariant: "non-blocking", detail });
+            return Err(Broken { invariant: NON_BLOCKING.name, detail });
         }
         // The event of the outcome follows. If it splits the transaction, that explains a wrong total.
-        if has_ended { Ok(()) } else { self.check_money() }
+        if has_ended { Ok(()) } else { self.check_money(reached) }
     }
 
-    fn check_money(&self) -> Result<(), Broken> {
+    fn check_money(&self, reached: &mut Vec<&'static str>) -> Result<(), Broken> {
         let is_idle = self.members.iter().flatten().all(|member| !member.has_locks && !member.has_sagas);
+        let is_counted = is_idle && self.total().is_some() && !self.decisions.is_empty();
+        reached.extend(is_counted.then_some(COUNTED));
         match self.total() {
             Some(total) if is_idle && total != 2 * BALANCE => {
                 let detail = format!(
                     "no transfer is in progress, but the banks have ${total} instead of ${}",
                     2 * BALANCE
                 );
-                Err(Broken { invariant: "conservation of money", detail })
+                Err(Broken { invariant: CONSERVATION.name, detail })
             }
             _ => Ok(()),
         }

@@ -27,6 +27,7 @@ use crate::script::dice::{Purpose, dice};
 use crate::script::swarm::{Swarm, swarm};
 use crate::script::units::Span;
 use crate::script::{Action, DiskAction, HandOperation, Member, OperatorChange, Script, Timed};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
@@ -133,6 +134,7 @@ pub struct Moment<'a, P: Simulated> {
 }
 
 type Invariant<P> = Box<dyn Fn(&Moment<'_, P>) -> Result<(), String> + Send + Sync>;
+type Premise<P> = Box<dyn Fn(&Moment<'_, P>) -> bool + Send + Sync>;
 type Play<P> = Box<dyn Fn(&Simulation<P>, &Script, &mut dyn Sink) -> Outcome + Send + Sync>;
 type Configure<P> = Arc<dyn Fn(&MemberConfig) -> <P as Simulated>::Config + Send + Sync>;
 type Understand<P> = Box<dyn Fn(&str) -> Option<<P as Simulated>::Request> + Send + Sync>;
@@ -152,6 +154,8 @@ pub struct Simulation<P: Simulated> {
     words: Words<P>,
     show: Show<P>,
     invariants: Vec<(&'static str, Invariant<P>)>,
+    /// The stated premises with their descriptions, by the positions of their invariants.
+    premises: BTreeMap<usize, (&'static str, Premise<P>)>,
     bears_damage: bool,
 }
 
@@ -215,6 +219,7 @@ impl<P: Simulated + 'static> Simulation<P> {
             words: Box::new(|event| format!("{event:?}")),
             show: Box::new(|_, _| {}),
             invariants: Vec::new(),
+            premises: BTreeMap::new(),
             bears_damage: false,
         }
     }
@@ -239,6 +244,22 @@ impl<P: Simulated + 'static> Simulation<P> {
         holds: impl Fn(&Moment<'_, P>) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         self.invariants.push((name, Box::new(holds)));
+        self
+    }
+
+    /// States the situation in which the invariant that was added last has something to check, such as "a
+    /// second member learns a value". A [proof](Simulation::proof) lists the invariant as untested unless
+    /// `has_occurred` is true after some step. The default is that a member emits an event.
+    ///
+    /// # Panics
+    /// If there is no invariant yet.
+    pub fn premise(
+        mut self,
+        situation: &'static str,
+        has_occurred: impl Fn(&Moment<'_, P>) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let last = self.invariants.len().checked_sub(1).expect("a premise follows its invariant");
+        self.premises.insert(last, (situation, Box::new(has_occurred)));
         self
     }
 

@@ -53,6 +53,7 @@ fn simulation() -> Simulation<Paxos> {
             )),
         }
     })
+    .premise("a value is learned twice", |moment| moment.events.len() > 1)
     .invariant("validity", |moment| {
         let Some(last) = moment.events.last() else { return Ok(()) };
         match moment.proposed.iter().any(|(_, value)| value.as_bytes() == last.event.0) {

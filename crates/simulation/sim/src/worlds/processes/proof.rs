@@ -3,7 +3,7 @@
 use super::{MemberConfig, Moment, Simulation, Told};
 use crate::report::event::NodeState;
 use crate::script::Script;
-use crate::worlds::proofs::Proof;
+use crate::worlds::proofs::{Invariant, Proof};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,13 +56,17 @@ impl<P: SharedProcess> Simulation<P> {
         let member = |_| Member::new(Subject { simulation: Arc::clone(&simulation), shows_members });
         let mut model = Model::new(history, (0..simulation.nodes).map(member));
         model.pause = timeout();
+        let invariant = |(position, (name, _)): (usize, &(&'static str, _))| Invariant {
+            name,
+            premise: simulation.premises.get(&position).map_or(EVENT, |(situation, _)| situation),
+        };
         Proof {
             protocol: simulation.name.clone(),
             case: "faults",
             start: "blank disks",
             bounds,
             words: simulation.requests.clone(),
-            invariants: simulation.invariants.iter().map(|(name, _)| *name).collect(),
+            invariants: simulation.invariants.iter().enumerate().map(invariant).collect(),
             required: vec![EVENT],
             is_negative: false,
             model,
@@ -176,6 +180,8 @@ impl<P: SharedProcess> Monitor for History<P> {
         let running = (1..).map(NodeId).zip(&self.members);
         let members = running.filter_map(|(id, member)| Some((id, &*member.as_ref()?.1))).collect();
         let moment = Moment { now: Time::ZERO, members, events: &self.events, proposed: &self.proposed };
+        let occurred = self.simulation.premises.values().filter(|(_, has_occurred)| has_occurred(&moment));
+        reached.extend(occurred.map(|(situation, _)| *situation));
         let mut invariants = self.simulation.invariants.iter();
         invariants
             .try_for_each(|(invariant, holds)| holds(&moment).map_err(|detail| Broken { invariant, detail }))

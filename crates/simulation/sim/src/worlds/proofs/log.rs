@@ -2,6 +2,7 @@
 
 mod cases;
 
+use super::Invariant;
 use crate::invariants::log::{Checkers, LogView};
 use crate::report::event::NodeState;
 use bytes::Bytes;
@@ -28,6 +29,11 @@ const SIZE: u8 = 3;
 const WORDS: &str = "x y z read remove-follower remove-leader transfer";
 
 const COMMAND_COMMITTED: &str = "a command is committed";
+const ENTRY_COMMITTED: &str = "an entry is committed";
+const APPLIED_AGAIN: &str = "a member applies an entry that was applied before";
+const ENTRY_SHARED: &str = "a member appends an entry that another has";
+const LEADER_APPENDS: &str = "a leader appends an entry";
+const LEADER_INHERITS: &str = "a leader is elected after an entry is committed";
 const LEADER_ELECTED: &str = "a leader is elected";
 const LEADER_CHANGED: &str = "a leader is elected after a request is committed";
 const TWO_LEADERS: &str = "two members believe that they lead";
@@ -37,6 +43,16 @@ const RESTARTED: &str = "a member restarts";
 const READ_SERVED: &str = "a read is served";
 const MEMBERS_CHANGED: &str = "a change of members is committed";
 const VOTER_ADDED: &str = "the new member becomes a voter";
+
+const INVARIANTS: [Invariant; 7] = [
+    Invariant { name: "election safety", premise: LEADER_ELECTED },
+    Invariant { name: "leader append-only", premise: LEADER_APPENDS },
+    Invariant { name: "log matching", premise: ENTRY_SHARED },
+    Invariant { name: "leader completeness", premise: LEADER_INHERITS },
+    Invariant { name: "state-machine safety", premise: APPLIED_AGAIN },
+    Invariant { name: "durability", premise: ENTRY_COMMITTED },
+    Invariant { name: "linearizability of reads", premise: READ_SERVED },
+];
 
 /// Creates a model whose first `founders` members begin a cluster. The others join it. `alpha` is that of
 /// Multi-Paxos.
@@ -91,10 +107,13 @@ impl<P: SharedLog> Role<LogMonitor> for LogRole<P> {
     /// Clients turn to any member that believes that it leads.
     fn request(&self, process: &P, word: &str, number: u64) -> Option<LogRequest> {
         let status = process.status();
-        let leader = status.leader.filter(|_| status.role == log::Role::Leader)?;
+        if status.role != log::Role::Leader {
+            return None;
+        }
         let ticket = Ticket(number);
         let change = |change| LogRequest::ChangeMembership { ticket, change };
-        let is_follower = |member: &Member| member.id != leader && member.part == MemberPart::Voter;
+        let is_follower =
+            |member: &Member| Some(member.id) != status.leader && member.part == MemberPart::Voter;
         Some(match word {
             "read" => LogRequest::Read { ticket },
             "transfer" => LogRequest::TransferLeadership { ticket, to: None },
@@ -104,7 +123,7 @@ impl<P: SharedLog> Role<LogMonitor> for LogRole<P> {
                 context: Bytes::new(),
                 promote: true,
             }),
-            "remove-leader" => change(MembershipChange::Remove(leader)),
+            "remove-leader" => change(MembershipChange::Remove(status.leader?)),
             "remove-follower" => {
                 change(MembershipChange::Remove(process.members().into_iter().rfind(is_follower)?.id))
             }
@@ -267,8 +286,17 @@ impl LogMonitor {
         if log.voters() > before.voters().max(2) && log.entries.starts_with(&before.entries) {
             reached.push(VOTER_ADDED);
         }
+        if log.leads() && before.leads() && log.entries.len() > before.entries.len() {
+            reached.push(LEADER_APPENDS);
+        }
+        let is_shared = |(position, entry): (usize, &Option<_>)| {
+            let has = |log: &Arc<Log>| log.entries.get(position) == Some(entry);
+            !has(before) && self.logs.iter().flatten().any(has)
+        };
+        reached.extend(log.entries.iter().enumerate().any(is_shared).then_some(ENTRY_SHARED));
         if log.leads() && !before.leads() {
             reached.push(LEADER_ELECTED);
+            reached.extend((self.checkers.committed() > 0).then_some(LEADER_INHERITS));
             reached.extend(self.has_committed_request.then_some(LEADER_CHANGED));
             reached.extend(self.logs.iter().flatten().any(|other| other.leads()).then_some(TWO_LEADERS));
         }
@@ -285,7 +313,9 @@ impl LogMonitor {
     }
 
     fn on_commit(&mut self, index: u8, committed: Committed, reached: &mut Vec<&'static str>) {
+        reached.extend((committed.first.0 <= self.checkers.committed()).then_some(APPLIED_AGAIN));
         for entry in committed.iter().filter(|entry| entry.index.0 > self.checkers.committed()) {
+            reached.push(ENTRY_COMMITTED);
             match entry.payload {
                 Payload::Command(_) => reached.push(COMMAND_COMMITTED),
                 Payload::Membership(_) => reached.push(MEMBERS_CHANGED),

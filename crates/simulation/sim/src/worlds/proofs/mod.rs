@@ -5,10 +5,12 @@
 
 pub(crate) mod log;
 mod replay;
+mod report;
+
+pub use report::{Report, Untested};
 
 use crate::report::event::NodeState;
 use crate::script::{Schedule, Script};
-use std::fmt;
 use synod_explore::{Bounds, Broken, Coverage, Exploration, Gap, Model, Run, Search, Stop, explore};
 use synod_protocols::NodeId;
 
@@ -27,8 +29,8 @@ pub struct Proof {
     pub bounds: Bounds,
     /// Words that [`Bounds::requests`] may contain.
     pub words: Vec<String>,
-    /// Names of the invariants.
-    pub invariants: Vec<&'static str>,
+    /// The invariants that are checked after every step.
+    pub invariants: Vec<Invariant>,
     /// Situations that the search must reach. Without them it has shown too little, and is incomplete.
     pub required: Vec<&'static str>,
     /// True if the protocol is known to violate the claim.
@@ -40,10 +42,21 @@ pub struct Proof {
     pub(crate) show: Show,
 }
 
+/// An invariant of a proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Invariant {
+    /// Name, such as `election safety`.
+    pub name: &'static str,
+    /// The situation in which the invariant has something to check, such as `a leader is elected`. A search
+    /// that never reaches it has not tested the invariant.
+    pub premise: &'static str,
+}
+
 /// The answer of a proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// All states within the bounds were visited, and the invariants hold in each.
+    /// All states within the bounds were visited, and none violates an invariant. [`Report::invariants`]
+    /// lists those that were tested.
     Holds,
     /// An invariant is violated.
     Violated(Box<Counterexample>),
@@ -64,16 +77,6 @@ pub struct Counterexample {
     pub story: Vec<String>,
 }
 
-/// The answer of a proof, with its evidence. It is displayed as a summary for people.
-pub struct Report<'a> {
-    /// The claim.
-    pub proof: &'a Proof,
-    /// The answer.
-    pub answer: Answer,
-    /// The states that were visited.
-    pub coverage: Coverage,
-}
-
 impl Proof {
     /// Visits every schedule within the bounds.
     ///
@@ -91,6 +94,7 @@ impl Proof {
         }
         let (exploration, coverage) = explore(&start, &self.bounds, search);
         let missing = self.required.iter().find(|situation| !coverage.situations.contains(*situation));
+        let is_tested = |invariant: &Invariant| coverage.situations.contains(invariant.premise);
         let answer = match (exploration, missing) {
             (Exploration::Violated(run, broken), _) => {
                 self.stopped(run.steps(), start.steps().len(), Stop::Broken(broken))
@@ -99,7 +103,10 @@ impl Proof {
             (Exploration::Complete, Some(missing)) => Answer::Incomplete(format!(
                 "no schedule within the bounds reaches the required situation \"{missing}\""
             )),
-            (Exploration::Complete, None) => Answer::Holds,
+            (Exploration::Complete, None) if self.invariants.iter().any(is_tested) => Answer::Holds,
+            (Exploration::Complete, None) => {
+                Answer::Incomplete("no schedule within the bounds tests an invariant".into())
+            }
         };
         report(answer, coverage)
     }
@@ -168,70 +175,6 @@ impl Answer {
             Answer::Incomplete(_) => "incomplete",
         }
     }
-}
-
-impl fmt::Display for Report<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { proof, answer, coverage } = self;
-        let Coverage { states, depth, .. } = coverage;
-        writeln!(f, "{}, {}: {}", proof.protocol, proof.case, answer.name())?;
-        section(f, "start", [format!("{} members; {}", proof.members(), proof.start)])?;
-        if let Answer::Violated(found) = answer {
-            section(f, "", &found.start)?;
-        }
-        section(f, "bounds", [describe(&proof.bounds)])?;
-        let visited = match answer {
-            Answer::Violated(found) => {
-                let numbered =
-                    found.story.iter().zip(1..).map(|(step, number)| format!("{number:>2}. {step}"));
-                section(f, "schedule", numbered)?;
-                return section(
-                    f,
-                    "violation",
-                    [format!("{}: {}", found.broken.invariant, found.broken.detail)],
-                );
-            }
-            Answer::Incomplete(why) => {
-                section(f, "because", [why])?;
-                format!("{states} states without a violation, and the schedules of up to {depth} steps")
-            }
-            Answer::Holds => format!("all {states} states, the farthest after {depth} steps"),
-        };
-        section(f, "invariants", [proof.invariants.join(", ")])?;
-        section(f, "assumes", proof.assumptions())?;
-        section(f, "reached", &coverage.situations)?;
-        let collision = coverage.collision_probability();
-        section(f, "visited", [visited, format!("probability of a fingerprint collision: {collision:.0e}")])
-    }
-}
-
-/// Writes lines with a label before the first.
-fn section(
-    f: &mut fmt::Formatter<'_>,
-    mut label: &str,
-    lines: impl IntoIterator<Item = impl fmt::Display>,
-) -> fmt::Result {
-    lines.into_iter().try_for_each(|line| writeln!(f, "  {:10} {line}", std::mem::take(&mut label)))
-}
-
-/// Lists the bounds that are not zero.
-fn describe(bounds: &Bounds) -> String {
-    let Bounds { requests, timeouts, pauses, duplicates, stalls, crashes, restarts, partitions, elections } =
-        bounds;
-    let counts = [
-        ("timeouts", timeouts),
-        ("pauses", pauses),
-        ("duplicates", duplicates),
-        ("disk stalls", stalls),
-        ("crashes", crashes),
-        ("restarts", restarts),
-        ("partitions", partitions),
-    ];
-    let requests = if requests.is_empty() { "none".to_owned() } else { requests.join(" ") };
-    let counts =
-        counts.iter().filter(|(_, count)| **count > 0).map(|(name, count)| format!(", {name} {count}"));
-    let elections = elections.map(|count| format!(", elections {count}")).unwrap_or_default();
-    format!("requests: {requests}{elections}{}", counts.collect::<String>())
 }
 
 /// Converts a list of words to requests.

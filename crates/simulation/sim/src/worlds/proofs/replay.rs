@@ -273,7 +273,7 @@ impl Tracer<'_> {
 
     fn finish(mut self, script: Script, broken: Option<Broken>) -> Outcome {
         let t = self.frames.len().saturating_sub(1) as u64 * STEP.0;
-        let mut detail = "all invariants held in this schedule".to_owned();
+        let mut detail = "this schedule violates no invariant".to_owned();
         let mut violations = Vec::new();
         if let Some(Broken { invariant: promise, detail: why }) = broken {
             self.sink.event(t, &Event::Violation { promise, detail: &why });

@@ -4,29 +4,21 @@
 //! protocol chooses its own leaders, so the steps to a starting state name members by their roles.
 
 use super::{
-    COMMAND_COMMITTED, ENTRY_REPLACED, LEADER_CHANGED, LEADER_ELECTED, MEMBERS_CHANGED, READ_SERVED,
-    RESTARTED, SharedLog, TWO_LEADERS, VOTER_ADDED, WORDS, WRITE_LOST, model, show,
+    COMMAND_COMMITTED, ENTRY_REPLACED, INVARIANTS, LEADER_CHANGED, LEADER_ELECTED, MEMBERS_CHANGED,
+    READ_SERVED, RESTARTED, SharedLog, TWO_LEADERS, VOTER_ADDED, WORDS, WRITE_LOST, model, show,
 };
 use crate::worlds::proofs::{Proof, words};
 use synod_explore::{Action, Bounds, Letter, Run, Step, Stop};
 use synod_protocols::NodeId;
-use synod_protocols::log::{ReplicatedLog, Role};
+use synod_protocols::log::{Epoch, LogStatus, ReplicatedLog, Role};
+use synod_protocols::multi_paxos::MultiPaxos;
+use synod_protocols::viewstamped::Viewstamped;
 use synod_protocols::zab::Zab;
 
 /// Maximum number of timeouts for one election in a preparation.
 const TIMEOUTS_MAX: usize = 20;
 
 const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-
-const INVARIANTS: [&str; 7] = [
-    "election safety",
-    "leader append-only",
-    "log matching",
-    "leader completeness",
-    "state-machine safety",
-    "durability",
-    "linearizability of reads",
-];
 
 impl Proof {
     /// Returns the proofs of a replicated log: one of Synod's, a copy with a planted bug, or your own.
@@ -62,7 +54,7 @@ impl Proof {
         let crash = |count, bounds| Bounds { crashes: count, restarts: count, ..bounds };
         let replication =
             Bounds { stalls: 1, duplicates: unless_zab, ..calm(if is_zab { "x" } else { "x y" }, 0) };
-        vec![
+        let mut proofs = vec![
             blank(
                 "first",
                 Bounds { timeouts: 1, stalls: 1, ..calm("x", 1) },
@@ -108,6 +100,58 @@ impl Proof {
                 prepare: Box::new(diverge::<P>),
                 ..blank("diverged", Bounds { pauses: unless_zab, ..failover("") }, &[ENTRY_REPLACED])
             },
+            Proof {
+                start: if is_zab {
+                    "the votes for a candidate are held back, it campaigns again, and a rival is elected"
+                } else {
+                    "the votes for a candidate are held back, and it asks to campaign again"
+                },
+                prepare: Box::new(move |run| hold_votes::<P>(run, is_zab)),
+                ..blank(
+                    "stale-vote",
+                    Bounds { pauses: unless_zab, elections: Some(1 + unless_zab), ..failover("") },
+                    &[LEADER_ELECTED],
+                )
+            },
+            Proof {
+                start: if is_zab {
+                    "a leader has lost two commands and leads again; their acknowledgements are held back"
+                } else {
+                    "a leader has lost two commands in a crash, and their acknowledgements are held back"
+                },
+                prepare: Box::new(move |run| hold_acknowledgements::<P>(run, is_zab)),
+                ..blank("stale-ack", Bounds { pauses: unless_zab, ..failover("z") }, &[COMMAND_COMMITTED])
+            },
+            // With one member down, the others can have more timeouts, which include heartbeats and retries.
+            Proof {
+                start: "the leader is down, one follower lacks two commands, and the other has timed out",
+                prepare: Box::new(|run| {
+                    let leader = leave_behind::<P>(run)?;
+                    run.take(Step::new(others(leader)[0], Action::Timeout))
+                }),
+                ..blank(
+                    "lagging",
+                    Bounds { timeouts: 2, elections: Some(2), ..failover(if is_zab { "" } else { "read" }) },
+                    if is_zab { &[LEADER_CHANGED] } else { &[LEADER_CHANGED, READ_SERVED] },
+                )
+            },
+            Proof {
+                start: "one follower lacks two commands, and the leader has restarted and timed out",
+                prepare: Box::new(|run| {
+                    let leader = leave_behind::<P>(run)?;
+                    run.take(Step::new(leader, Action::Restart))?;
+                    run.take(Step::new(leader, Action::Timeout))
+                }),
+                ..blank(
+                    "returning",
+                    Bounds {
+                        timeouts: unless_zab,
+                        pauses: (P::NAME != Viewstamped::NAME).into(),
+                        ..calm("", 2)
+                    },
+                    &[LEADER_CHANGED],
+                )
+            },
             // With the least α, a change needs no no-ops in Multi-Paxos. A change begins a view in
             // Viewstamped Replication, which counts as an election.
             Proof {
@@ -129,7 +173,16 @@ impl Proof {
                     &[MEMBERS_CHANGED, VOTER_ADDED],
                 )
             },
-        ]
+        ];
+        // The others have a crash in `failover`. In Zab, a leader's restart begins an election by itself.
+        if is_zab {
+            proofs.push(elected(
+                "restart",
+                crash(1, calm("x", 1)),
+                &[COMMAND_COMMITTED, RESTARTED, LEADER_CHANGED],
+            ));
+        }
+        proofs
     }
 }
 
@@ -162,11 +215,67 @@ fn diverge<P: SharedLog>(run: &mut Run) -> Result<(), Stop> {
     campaign::<P>(run, &members).map(drop)
 }
 
+/// Lets the last member campaign twice, while the votes for its first attempt stay in flight. It has the
+/// highest id, so its second epoch is not below that of a rival.
+fn hold_votes<P: SharedLog>(run: &mut Run, elects_rival: bool) -> Result<(), Stop> {
+    let candidate = ALL[2];
+    let has_voted = |status: LogStatus| status.epoch > Epoch(0) || status.voted_for.is_some();
+    run.take(Step::new(candidate, Action::Timeout))?;
+    run.deliver(|run, letter| {
+        letter.from == candidate || !status::<P>(run, letter.from).is_some_and(has_voted)
+    })?;
+
+    // The first timeout of Multi-Paxos only repeats the request.
+    for _ in 0..if P::NAME == MultiPaxos::NAME { 2 } else { 1 } {
+        step_down(run, candidate)?;
+    }
+    run.deliver(|_, letter| letter.from == candidate)?;
+    if elects_rival {
+        campaign::<P>(run, &others(candidate))?;
+        run.resend(|letter| letter.to == candidate);
+    }
+    Ok(())
+}
+
+/// Lets one follower acknowledge two commands that the leader then loses in a crash, so that the leader can
+/// fill their positions again. Copies of the acknowledgements stay in flight.
+fn hold_acknowledgements<P: SharedLog>(run: &mut Run, is_zab: bool) -> Result<(), Stop> {
+    let leader = elect::<P>(run, &ALL)?;
+    let witness = others(leader)[0];
+    run.take(Step { is_stalled: true, ..Step::new(leader, Action::Request("x".into())) })?;
+    propose(run, leader, "y")?;
+    run.deliver(|_, letter| is_among(&[leader, witness], letter))?;
+    run.take(Step::new(leader, Action::Crash))?;
+    run.take(Step::new(leader, Action::Restart))?;
+    if is_zab {
+        campaign::<P>(run, &others(witness))?;
+    }
+    run.resend(|letter| (letter.from, letter.to) == (witness, leader) && (!is_zab || letter.name == "Ack"));
+    Ok(())
+}
+
+/// Lets a leader commit two commands with its first follower, and crash before it tells anybody. Returns the
+/// leader.
+fn leave_behind<P: SharedLog>(run: &mut Run) -> Result<NodeId, Stop> {
+    let leader = elect::<P>(run, &ALL)?;
+    propose(run, leader, "x")?;
+    propose(run, leader, "y")?;
+    let is_open = |run: &Run| status::<P>(run, leader).is_some_and(|status| status.committed < status.last);
+    run.deliver(|run, letter| is_among(&[leader, others(leader)[0]], letter) && is_open(run))?;
+    run.lose_all();
+    run.take(Step::new(leader, Action::Crash))?;
+    Ok(leader)
+}
+
+fn status<P: SharedLog>(run: &Run, id: NodeId) -> Option<LogStatus> {
+    Some(run.process::<P>(id)?.0.status())
+}
+
 fn propose(run: &mut Run, leader: NodeId, command: &str) -> Result<(), Stop> {
     run.take(Step::new(leader, Action::Request(command.into())))
 }
 
-/// Lets a leader notice that it has not heard from a quorum.
+/// Lets a leader or a candidate notice that it has not heard from a quorum.
 fn step_down(run: &mut Run, leader: NodeId) -> Result<(), Stop> {
     run.take(Step { is_late: true, ..Step::new(leader, Action::Timeout) })
 }
@@ -186,8 +295,7 @@ fn elect<P: SharedLog>(run: &mut Run, members: &[NodeId]) -> Result<NodeId, Stop
 /// Lets some members time out in turn, and delivers their messages up to the step in which one is elected.
 fn campaign<P: SharedLog>(run: &mut Run, members: &[NodeId]) -> Result<NodeId, Stop> {
     let leader = |run: &Run| {
-        let leads =
-            |id: &NodeId| run.process::<P>(*id).is_some_and(|(log, _)| log.status().role == Role::Leader);
+        let leads = |id: &NodeId| status::<P>(run, *id).is_some_and(|status| status.role == Role::Leader);
         members.iter().copied().find(leads)
     };
     run.lose_all();
