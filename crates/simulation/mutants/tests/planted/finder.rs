@@ -26,6 +26,8 @@ pub enum Finder {
     Seeds(u64, fn(u64)),
     /// The golden script with this name, in this folder of `crates/consensus/protocols/tests`.
     Script(&'static str, &'static str, fn(&str) -> Result<(), String>),
+    /// The proof with this name. The function returns the invariant that a bug violates in it.
+    Proof(&'static str, fn(&str, &'static str) -> Option<&'static str>),
 }
 
 pub fn find(bug: &'static str, finder: Finder) {
@@ -54,6 +56,10 @@ pub fn find(bug: &'static str, finder: Finder) {
                 Err(panic) => first_line(&*panic),
             };
             println!("{bug}: found by {name}: {why}");
+        }
+        Finder::Proof(case, violated) => {
+            let invariant = violated(case, bug).unwrap_or_else(|| panic!("{bug}: {case} finds no violation"));
+            println!("{bug}: found by the proof {case}: {invariant}");
         }
     }
 }

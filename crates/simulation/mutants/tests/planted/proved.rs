@@ -18,6 +18,11 @@ fn violated(proof: &Proof, bug: &'static str, is_reduced: bool) -> Option<&'stat
     }
 }
 
+/// Returns the invariant that a bug violates in the proof with this name.
+pub fn violated_in<P: SharedLog>(case: &str, bug: &'static str) -> Option<&'static str> {
+    violated(synod_sim::case(&Proof::of_log::<P>(), case).expect("it has this case"), bug, true)
+}
+
 /// Looks for each bug, and returns the number that were found.
 fn measure<P: SharedLog>(bugs: &[(&'static str, &str)]) -> usize {
     let proofs = Proof::of_log::<P>();
@@ -38,7 +43,7 @@ fn the_proofs_find_as_many_bugs_as_the_manual_says() {
         measure::<zab::subject::Zab>(zab::BUGS),
         measure::<viewstamped::subject::Viewstamped>(viewstamped::BUGS),
     ];
-    let documented = [12, 11, 5, 6];
+    let documented = [14, 15, 8, 11];
     assert!(found.iter().zip(documented).all(|(found, least)| *found >= least), "only {found:?} were found");
 }
 

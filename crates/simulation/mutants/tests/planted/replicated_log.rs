@@ -41,6 +41,10 @@ macro_rules! planted_log {
                 super::script::<$Process>(name)
             }
 
+            fn proof(case: &'static str) -> Finder {
+                Finder::Proof(case, crate::proved::violated_in::<$Process>)
+            }
+
             planted! { $protocol { $($bugs)* } }
         }
     };
@@ -68,7 +72,9 @@ planted_log! { raft::Raft {
     restarted_voter_does_not_wait: script("raft-restarted-voter-waits"),
     short_log_elected: seeds(150),
     snapshot_taken_back: script("raft-snapshot-replaces-what-differs"),
+    stale_acknowledgement_counted: proof("stale-ack"),
     stale_append_truncates: seeds(150),
+    stale_vote_counted: proof("stale-vote"),
     vote_before_sync: script("raft-unsynced-vote-is-not-told"),
     vote_breaks_the_lease: script("raft-lease-outlives-connections"),
     vote_forgotten: script("raft-restart-keeps-the-vote"),
@@ -92,7 +98,9 @@ planted_log! { multi_paxos::MultiPaxos {
     promise_forgotten: seeds(150),
     read_before_the_opening: script("paxos-read-waits-for-the-opening"),
     read_unconfirmed: script("paxos-read-confirms-the-ballot-after-it-arrived"),
+    stale_acknowledgement_counted: proof("stale-ack"),
     stale_ballot_accepted: script("paxos-promise-survives-a-restart"),
+    stale_vote_counted: proof("stale-vote"),
     repair_without_end: script("paxos-repair-asks-how-far"),
     values_behind_dropped: script("paxos-values-behind-are-kept"),
     window_ignored: script("paxos-window-of-slots"),
@@ -120,6 +128,8 @@ planted_log! { viewstamped::Viewstamped {
     read_unconfirmed: script("vr-stale-primary-serves-no-read"),
     recovered_too_early: script("vr-crash-while-recovering"),
     restarted_primary_goes_on: seeds(150),
+    stale_acknowledgement_counted: proof("stale-ack"),
+    stale_vote_counted: proof("stale-vote"),
     truncated_before_state: script("vr-state-transfer-does-not-truncate"),
     view_started_before_sync: script("vr-view-is-not-started-twice"),
 } }
@@ -138,5 +148,7 @@ planted_log! { zab::Zab {
     read_unconfirmed: script("zab-cut-off-leader-serves-no-read"),
     repair_without_end: script("zab-repair-asks-how-far"),
     repeated_part_asks_again: script("zab-repeated-part-asks-once"),
+    stale_acknowledgement_counted: proof("stale-ack"),
+    stale_vote_counted: proof("stale-vote"),
     trunc_repeated: script("zab-trunc-fits-or-not"),
 } }

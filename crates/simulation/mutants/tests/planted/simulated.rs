@@ -1,10 +1,12 @@
-//! Bugs of Raft that a bounded campaign of the simulator must find. Bugs that matter only in one rare
+//! Bugs of the logs that a bounded campaign of the simulator must find. Bugs that matter only in one rare
 //! situation are searched for in scripts that create it.
 
 use crate::copies::raft::subject::Raft;
+use crate::copies::{multi_paxos, viewstamped, zab};
 use crate::finder::plant;
 use std::time::Instant;
-use synod_sim::{Failure, Fault, NoTrace, Script, Span, Swarm, run_with, swarm};
+use synod_protocols::log::ReplicatedLog;
+use synod_sim::{Campaign, Failure, Fault, NoTrace, Script, Span, Swarm, run_with, swarm};
 
 /// Kind of promise that a bug breaks.
 enum Broken {
@@ -59,6 +61,46 @@ simulated! {
     #[ignore = "a long campaign"]
     a_log_truncated_by_a_stale_append_is_found: stale_append_truncates, 5, None, 1500;
     a_voter_that_does_not_compare_logs_is_found: short_log_elected, 5, None, 400;
+}
+
+/// Looks for stale replies that are counted, in those of the first 400 seeds of `synod sim --seeds` that hold
+/// replies back and have no other fault.
+fn find_stale_replies<P: ReplicatedLog>() {
+    let common = Swarm { protocol: P::NAME.into(), ..Swarm::default() };
+    let campaign = Campaign { draws_nodes: true, ..Campaign::new(common, 0..400) };
+    for bug in ["stale_vote_counted", "stale_acknowledgement_counted"] {
+        plant(bug);
+        let drawn = campaign.seeds.clone().map(|seed| campaign.draw(seed));
+        let mut scripts =
+            drawn.filter(|drawn| drawn.faults == [Fault::StaleReplies]).map(|drawn| drawn.script);
+        let found = scripts.find(|script| !run_with::<P>(script, &mut NoTrace).verdict.safe);
+        let script = found.unwrap_or_else(|| panic!("{}/{bug}: not found", P::NAME));
+        println!("{}/{bug}: found by seed {}", P::NAME, script.seed);
+
+        plant("");
+        let outcome = run_with::<P>(&script, &mut NoTrace);
+        assert!(outcome.passed(), "the script fails without {bug}, too: {outcome}");
+    }
+}
+
+#[test]
+fn stale_replies_that_raft_counts_are_found() {
+    find_stale_replies::<Raft>();
+}
+
+#[test]
+fn stale_replies_that_multi_paxos_counts_are_found() {
+    find_stale_replies::<multi_paxos::subject::MultiPaxos>();
+}
+
+#[test]
+fn stale_replies_that_zab_counts_are_found() {
+    find_stale_replies::<zab::subject::Zab>();
+}
+
+#[test]
+fn stale_replies_that_viewstamped_replication_counts_are_found() {
+    find_stale_replies::<viewstamped::subject::Viewstamped>();
 }
 
 #[test]
