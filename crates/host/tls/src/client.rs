@@ -4,6 +4,7 @@ use super::TlsError;
 use super::files::{authorities, certificates, key};
 use super::port::unusable;
 use super::stream::Stream;
+use super::unsupported::key_of_version_1;
 use super::{provider, server_name};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -213,6 +214,23 @@ pub async fn open(
 #[derive(Debug)]
 struct AnyServer(WebPkiSupportedAlgorithms);
 
+impl AnyServer {
+    /// Verifies a signature for a certificate that `rustls` does not parse.
+    fn verify_with_key(
+        &self,
+        message: &[u8],
+        key: &[u8],
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let of_scheme = self.0.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
+        let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
+        match algorithms.any(|algorithm| algorithm.verify_signature(key, message, dss.signature()).is_ok()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
+    }
+}
+
 impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
         &self,
@@ -231,7 +249,10 @@ impl ServerCertVerifier for AnyServer {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.0)
+        match key_of_version_1(cert) {
+            Some(key) => self.verify_with_key(message, &key, dss),
+            None => verify_tls12_signature(message, cert, dss, &self.0),
+        }
     }
 
     fn verify_tls13_signature(
@@ -240,7 +261,10 @@ impl ServerCertVerifier for AnyServer {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.0)
+        match key_of_version_1(cert) {
+            Some(key) => self.verify_with_key(message, &key, dss),
+            None => verify_tls13_signature(message, cert, dss, &self.0),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

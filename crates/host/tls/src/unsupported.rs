@@ -37,7 +37,15 @@ pub fn explain(error: &Error) -> String {
 }
 
 pub(crate) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
-    Certificate::from_der(certificate).is_ok_and(|parsed| parsed.tbs_certificate().version() == Version::V1)
+    key_of_version_1(certificate).is_some()
+}
+
+/// Returns the public key of a certificate, if that has X.509 version 1.
+pub(crate) fn key_of_version_1(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let parsed = Certificate::from_der(certificate).ok()?;
+    let content = parsed.tbs_certificate();
+    let key = content.subject_public_key_info().subject_public_key.raw_bytes();
+    (content.version() == Version::V1).then(|| key.to_vec())
 }
 
 pub(crate) fn has_p521_key(certificate: &CertificateDer<'_>) -> bool {
