@@ -12,6 +12,7 @@ pub(crate) use lookups::Lookups;
 
 use ipnet::IpNet;
 use std::error::Error;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use synod_consul::agent::{ProbeRequest, ProbeResult};
 use synod_consul::{Status, TlsProbe, Transport};
 use synod_http_client::tcp::connect_any;
@@ -59,10 +60,20 @@ impl Prober<'_> {
     async fn dial(&self, target: &str) -> Attempt<TcpStream> {
         let failed = |why: String| format!("cannot connect to {target}: {why}");
         let mut addresses = self.lookups.addresses(target, self.request.was_healthy).await.map_err(failed)?;
-        addresses.retain(|address| self.networks.iter().any(|it| it.contains(&address.ip().to_canonical())));
+        addresses.iter_mut().for_each(|address| address.set_ip(destination(address.ip())));
+        addresses.retain(|address| self.networks.iter().any(|it| it.contains(&address.ip())));
         if addresses.is_empty() {
             return Err(format!("{target} is outside the allowed networks: see {}", self.option).into());
         }
         Ok(connect_any(&addresses).await.map_err(|error| failed(error.to_string()))?)
+    }
+}
+
+/// Returns the address that a connection reaches. As in Go, the wildcard address is this machine.
+fn destination(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        other => other,
     }
 }

@@ -1,19 +1,26 @@
 //! HTTP checks.
 
 use super::{Attempt, Prober};
-use http::{StatusCode, Uri};
+use http::StatusCode;
+use percent_encoding::percent_decode_str;
+use synod_auth::basic_authorization;
 use synod_consul::{HttpProbe, Status};
 use synod_http_client::http1::{Answer, Connection, Request};
 use synod_runtime::tls::Protocol;
+use url::{Position, Url};
 
 /// Maximum number of redirects. With more, the check is critical.
 const REDIRECTS_MAX: usize = 10;
 /// Maximum size of a body in the output, in bytes. A larger one is omitted.
 const BODY_BYTES_MAX: usize = 4_096;
+/// The headers that a check has unless it sets them. Services recognize Consul's checks by them.
+const DEFAULT_HEADERS: [(&str, &str); 2] =
+    [("user-agent", "Consul Health Check"), ("accept", "text/plain, text/*, */*")];
+const NO_SCHEME: &str = "the URL must begin with http:// or https://";
 
 /// Runs a check once. The output omits the URL, which may contain a secret.
 pub(super) async fn attempt(prober: &Prober<'_>, mut http: HttpProbe) -> Attempt<(Status, String)> {
-    let mut url: Uri = prober.request.target.parse()?;
+    let mut url = parse(&prober.request.target)?;
     for _ in 0..=REDIRECTS_MAX {
         let answer = fetch(prober, &url, &http).await?;
         let follows = http.follows_redirects && answer.status.is_redirection();
@@ -26,8 +33,8 @@ pub(super) async fn attempt(prober: &Prober<'_>, mut http: HttpProbe) -> Attempt
             let body = String::from_utf8_lossy(&answer.body);
             return Ok((status, format!("HTTP {}: {} Output: {body}", http.method, answer.status)));
         };
-        let next = resolve(&url, location)?;
-        if (next.scheme(), next.authority()) != (url.scheme(), url.authority()) {
+        let next = url.join(location)?;
+        if next.origin() != url.origin() {
             (http.headers, http.tls.server_name) = Default::default();
         }
         if answer.status < StatusCode::TEMPORARY_REDIRECT {
@@ -38,42 +45,46 @@ pub(super) async fn attempt(prober: &Prober<'_>, mut http: HttpProbe) -> Attempt
     Err(format!("more than {REDIRECTS_MAX} redirects").into())
 }
 
-async fn fetch(prober: &Prober<'_>, url: &Uri, http: &HttpProbe) -> Attempt<Answer> {
-    let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
-        return Err("the URL must begin with http:// or https://".into());
+async fn fetch(prober: &Prober<'_>, url: &Url, http: &HttpProbe) -> Attempt<Answer> {
+    let (scheme @ ("http" | "https"), Some(host), Some(port)) =
+        (url.scheme(), url.host_str(), url.port_or_known_default())
+    else {
+        return Err(NO_SCHEME.into());
     };
-    if authority.as_str().contains('@') {
-        return Err("the URL has a login: send it in the header Authorization".into());
+    let tls = (scheme == "https").then_some(&http.tls);
+    let stream = prober.connect(&format!("{host}:{port}"), tls, Protocol::Http1).await?;
+
+    let login = login_of(url);
+    let mut headers =
+        Vec::from_iter(http.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    for default in DEFAULT_HEADERS.into_iter().chain(login.as_deref().map(|login| ("authorization", login))) {
+        if headers.iter().all(|(name, _)| !name.eq_ignore_ascii_case(default.0)) {
+            headers.push(default);
+        }
     }
-    let host = authority.host();
-    let has_tls = scheme == "https";
-    let port = authority.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
-    let stream =
-        prober.connect(&format!("{host}:{port}"), has_tls.then_some(&http.tls), Protocol::Http1).await?;
-    let headers = http.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let (hosts, headers): (Vec<_>, Vec<_>) = headers.partition(|(name, _)| name.eq_ignore_ascii_case("host"));
-    let path = url.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
+    let (hosts, headers): (Vec<_>, Vec<_>) =
+        headers.into_iter().partition(|(name, _)| name.eq_ignore_ascii_case("host"));
     let request = Request {
         method: &http.method.parse()?,
-        path: &path,
+        path: &url[Position::BeforePath..Position::AfterQuery],
         headers: &headers,
         body: &http.body.clone().into(),
     };
-    let connection =
-        Connection::new(stream, hosts.first().map_or(authority.as_str(), |(_, host)| host)).await?;
+    let authority = &url[Position::BeforeHost..Position::AfterPort];
+    let connection = Connection::new(stream, hosts.first().map_or(authority, |(_, host)| host)).await?;
     Ok(connection.ask_for_any_size(&request, BODY_BYTES_MAX).await?.0)
 }
 
-/// Returns the URL to which a header `Location` refers.
-fn resolve(base: &Uri, location: &str) -> Attempt<Uri> {
-    let scheme = base.scheme_str().unwrap_or_default();
-    let origin = format!("{scheme}://{}", base.authority().map_or("", |authority| authority.as_str()));
-    let before = match location.as_bytes() {
-        _ if location.starts_with("http://") || location.starts_with("https://") => String::new(),
-        [b'/', b'/', ..] => format!("{scheme}:"),
-        [b'/', ..] => origin,
-        [b'?', ..] => origin + base.path(),
-        _ => origin + base.path().trim_end_matches(|c| c != '/'),
-    };
-    Ok((before + location).parse()?)
+fn parse(target: &str) -> Attempt<Url> {
+    let (scheme, rest) = target.split_once("://").ok_or(NO_SCHEME)?;
+    // As in Go, an empty host is this machine.
+    let host = if rest.starts_with(':') && !rest.contains('@') { "localhost" } else { "" };
+    Ok(format!("{scheme}://{host}{rest}").parse()?)
+}
+
+/// Returns the header `Authorization` for the login in a URL, if it has one.
+fn login_of(url: &Url) -> Option<String> {
+    let parts = [url.username(), url.password().unwrap_or_default()];
+    let [user, password] = parts.map(|part| percent_decode_str(part).decode_utf8_lossy());
+    (parts != ["", ""]).then(|| basic_authorization(&user, &password))
 }
