@@ -24,7 +24,7 @@ and relays each request with the token of its caller. It uses --user only for
 its heartbeats and for DNS. See docs/reference/consul.md.
 
 On SIGTERM or SIGINT the agent leaves the catalog, which frees its locks. On
-SIGHUP it exits without leaving, and loses nothing if it is back within 10 s.";
+SIGUSR2 it exits without leaving, and loses nothing if it is back within 10 s.";
 
 /// Beginning of the name of the default data directory.
 const DIR_PREFIX: &str = "agent-";
@@ -66,7 +66,7 @@ pub struct Agent {
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
     pub check_networks: Vec<IpNet>,
-    /// Treat SIGTERM like SIGHUP, for a supervisor that has only one signal for stops and restarts
+    /// Treat SIGTERM like SIGUSR2, for a supervisor that has only one signal for stops and restarts
     #[arg(long)]
     pub no_leave: bool,
     #[command(flatten)]
@@ -97,11 +97,13 @@ pub fn run(options: Agent) -> Done {
     logger.install();
 
     let result = block_on(async {
-        let mut hangups = signal(SignalKind::hangup()).expect("SIGHUP can be handled");
+        // Scripts send SIGHUP to reload Consul's agent. This one has nothing to reload, and keeps running.
+        let _hangups = signal(SignalKind::hangup()).expect("SIGHUP can be handled");
+        let mut restarts = signal(SignalKind::user_defined2()).expect("SIGUSR2 can be handled");
         let stop = async {
             tokio::select! {
                 () = asked_to_stop() => if options.no_leave { Stop::Restart } else { Stop::Leave },
-                _ = hangups.recv() => Stop::Restart,
+                _ = restarts.recv() => Stop::Restart,
             }
         };
         agent::run(config, stop).await

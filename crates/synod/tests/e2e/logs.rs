@@ -119,6 +119,31 @@ fn the_audit_log_follows_its_name_with_and_without_sighup() {
     record("third");
 }
 
+#[test]
+fn an_agent_outlasts_sighup_and_exits_at_sigusr2() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let addresses = synod_server::local_addresses(3).expect("free ports");
+    let [member, http, dns] = [0, 1, 2].map(|i| addresses[i].to_string());
+    let agent = Command::new(env!("CARGO_BIN_EXE_synod"))
+        .args(["agent", "--node", "a", "--join", &member, "--listen-consul", &http, "--listen-dns", &dns])
+        .current_dir(folder.path())
+        .stderr(Stdio::null())
+        .spawn();
+    let mut agent = Running(agent.expect("it starts"));
+    let serves = || exchange(&http, &Method::GET, "/v1/agent/services", &[], "").is_some();
+    let begun = Instant::now();
+    while !serves() {
+        assert!(begun.elapsed() < TIMEOUT, "it does not start");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+
+    let send = |signal| Command::new("sh").args(["-c", &format!("kill -{signal} {}", agent.0.id())]).status();
+    assert!(send("HUP").expect("a shell runs").success());
+    assert!((0..3).all(|_| serves()));
+    assert!(send("USR2").expect("a shell runs").success());
+    assert!(agent.0.wait().expect("it ends").success());
+}
+
 /// The health check of the container image depends on this: a restart would not help such a member.
 #[test]
 fn the_status_of_a_member_that_waits_for_others_says_so_and_succeeds() {
