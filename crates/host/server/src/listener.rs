@@ -27,7 +27,7 @@ use synod_runtime::task::{spawn_connection, spawn_local};
 use synod_runtime::tls::{client_port, outgoing};
 use synod_service::member::health::Exposure;
 use tokio::io::DuplexStream;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
@@ -47,7 +47,7 @@ pub(crate) struct OpenPort {
     listener: TcpListener,
     port: Port,
     /// The same port for UDP.
-    datagrams: Option<std::net::UdpSocket>,
+    datagrams: Option<consul::datagrams::Bound>,
     /// Its description, if other machines can ask for data there without a certificate.
     exposure: Option<String>,
 }
@@ -82,7 +82,7 @@ impl Listener<Host> for ClientPorts {
                 let exposure = (has_data && is_public(address) && !needs_certificates)
                     .then(|| format!("{address} ({what})"));
                 first.get_or_insert(address);
-                let datagrams = if api == Api::Dns { Some(bind_udp(address).await?) } else { None };
+                let datagrams = if api == Api::Dns { Some(bind_udp(address)?) } else { None };
                 let port = Port { api, tls: tls.clone().filter(|_| *has_tls) };
                 ports.push(OpenPort { listener, port, datagrams, exposure });
             }
@@ -134,8 +134,8 @@ impl Listener<Host> for ClientPorts {
     }
 }
 
-async fn bind_udp(address: SocketAddr) -> Result<std::net::UdpSocket, Error> {
-    UdpSocket::bind(address).await.and_then(UdpSocket::into_std).map_err(|error| {
+fn bind_udp(address: SocketAddr) -> Result<consul::datagrams::Bound, Error> {
+    consul::datagrams::Bound::new(address).map_err(|error| {
         Error::Config(vec![format!("cannot listen at {address} for UDP ({error}): choose another port")])
     })
 }
@@ -154,7 +154,6 @@ async fn reject_clients(open: &OpenPort, waits: &Waits) {
 async fn accept_clients(handle: Handle, workers: Rc<Workers>, open: OpenPort) {
     if let Some(socket) = open.datagrams {
         workers.assign(|handle, _| {
-            let socket = UdpSocket::from_std(socket).expect("a new event loop has room for a socket");
             spawn_local(consul::dns::serve_udp(handle, socket));
         });
     }

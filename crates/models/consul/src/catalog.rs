@@ -16,7 +16,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 /// Maximum size of a check's output, in bytes. The rest is dropped.
-const OUTPUT_BYTES_MAX: usize = 4_096;
+pub(crate) const OUTPUT_BYTES_MAX: usize = 4_096;
 const AGENT_FAILED: &str = "Agent not live or unreachable";
 
 /// Reads.
@@ -141,6 +141,9 @@ impl Draft<'_> {
         let (node, id): (String, String) = self.require(&leased(TIMER, lease))?;
         let check = self.require::<Indexed<Check>>(&named(CHECK, &node, &[&id]))?.record;
         match (check.status, check.probe.is_agent()) {
+            (Status::Critical, true) if self.outlasts_agent(&node, &check)? => {
+                self.set_timer(&node, &id, check.deregister_after_ms)
+            }
             (Status::Critical, true) => self.delete_node(&self.registered(&node)?.record),
             (Status::Critical, false) => {
                 let service: Indexed<Service> = self.require(&named(SERVICE, &node, &[&check.service]))?;
@@ -355,6 +358,6 @@ fn instance_key(node: &str, service: &Service) -> Vec<u8> {
 }
 
 /// Omits the output, which has its own limit, so that a result is stored even if the catalog is full.
-fn check_footprint(check: &Check) -> u64 {
+pub(crate) fn check_footprint(check: &Check) -> u64 {
     footprint::of(check) - footprint::of(&check.output)
 }

@@ -3,6 +3,7 @@
 use crate::command::{Item, Query};
 use crate::records::{Row, Status};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeSet;
 use synod_auth::{Access, Route, Scope};
 
 /// The permission for names in the catalog.
@@ -22,12 +23,23 @@ pub enum Lookup {
     Parent,
     /// It encodes this address.
     Address(IpAddr),
-    /// It has the [`targets`] of this query and tag.
+    /// It has the [`Records`] of this query and tag.
     Catalog(Query, Option<String>),
 }
 
+/// The data of a name, without duplicates. An answer takes a sample, so a large service costs no more.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Records {
+    /// The instances or the node, for SRV and CNAME.
+    pub targets: Vec<Target>,
+    /// The addresses for A.
+    pub ipv4: Vec<IpAddr>,
+    /// The addresses for AAAA.
+    pub ipv6: Vec<IpAddr>,
+}
+
 /// An instance of a service, or a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     /// A name that has this address, without the final dot.
     pub name: String,
@@ -46,13 +58,43 @@ pub struct Srv {
     pub weight: u16,
 }
 
+impl Records {
+    /// Returns the records of the same results as [`targets`].
+    pub fn of(items: &[Item], tag: Option<&str>, datacenter: &str) -> Records {
+        let addresses = |tagged, is_wanted: fn(&IpAddr) -> bool| {
+            let candidates = |row| tagged_host(row, tagged).into_iter().chain([host(row)]);
+            let address = |row| candidates(row).filter_map(|host| host.parse().ok()).find(is_wanted);
+            distinct(selected(items, tag).filter_map(address))
+        };
+        Records {
+            targets: distinct(targets(items, tag, datacenter)),
+            ipv4: addresses("lan_ipv4", IpAddr::is_ipv4),
+            ipv6: addresses("lan_ipv6", IpAddr::is_ipv6),
+        }
+    }
+
+    /// Returns the records of a [`Lookup::Address`].
+    pub fn of_address(address: IpAddr) -> Records {
+        let (ipv4, ipv6) = [address].into_iter().partition(IpAddr::is_ipv4);
+        let target = Target { name: String::new(), address: Some(address), service: None };
+        Records { targets: vec![target], ipv4, ipv6 }
+    }
+
+    /// Returns the approximate size, in bytes.
+    pub fn bytes(&self) -> usize {
+        let targets: usize = self.targets.iter().map(|target| size_of::<Target>() + target.name.len()).sum();
+        targets + (self.ipv4.len() + self.ipv6.len()) * size_of::<IpAddr>()
+    }
+}
+
 /// Interprets the labels of a name, which are in lower case.
 pub fn lookup(labels: &[&str], datacenter: &str) -> Lookup {
     let [labels @ .., DOMAIN] = labels else { return Lookup::Foreign };
     let service = |name: &str, tag| Lookup::Catalog(Query::Health(name.to_owned()), tag);
-    match labels.strip_suffix(&[datacenter]).unwrap_or(labels) {
+    let local = labels.strip_suffix(&[datacenter, "dc"]).or_else(|| labels.strip_suffix(&[datacenter]));
+    match local.unwrap_or(labels) {
         _ if labels.iter().any(|label| label.contains('\0')) => Lookup::Unknown,
-        [] | ["service" | "node" | "addr"] => Lookup::Parent,
+        [] | ["service" | "node" | "addr" | "dc"] => Lookup::Parent,
         [tag] | [tag, "service"] if tag.starts_with('_') => Lookup::Parent,
         // RFC 2782.
         [name, tag] | [name, tag, "service"] if name.starts_with('_') && tag.starts_with('_') => {
@@ -71,19 +113,38 @@ pub fn lookup(labels: &[&str], datacenter: &str) -> Lookup {
 
 /// Returns the results of a query that are not critical, and have the tag.
 pub fn targets(items: &[Item], tag: Option<&str>, datacenter: &str) -> Vec<Target> {
-    let has_tag = |row: &Row| tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
-    let rows =
-        items.iter().filter_map(Item::row).filter(|row| row.status() != Status::Critical && has_tag(row));
-    rows.map(|row| target(row, datacenter)).collect()
+    selected(items, tag).map(|row| target(row, datacenter)).collect()
+}
+
+fn selected<'a>(items: &'a [Item], tag: Option<&str>) -> impl Iterator<Item = &'a Row> {
+    let has_tag =
+        move |row: &Row| tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
+    items.iter().filter_map(Item::row).filter(move |row| row.status() != Status::Critical && has_tag(row))
+}
+
+fn distinct<T: Ord>(all: impl IntoIterator<Item = T>) -> Vec<T> {
+    BTreeSet::from_iter(all).into_iter().collect()
+}
+
+fn host(row: &Row) -> &str {
+    let own = row.service.as_ref().map(|service| &service.address).filter(|address| !address.is_empty());
+    own.unwrap_or(&row.node.address)
+}
+
+/// Returns a tagged address. That of the node counts only for a service without an address of its own.
+fn tagged_host<'a>(row: &'a Row, tag: &str) -> Option<&'a str> {
+    let mut own = row.service.iter().flat_map(|service| &service.record.tagged_addresses);
+    let is_on_node = row.service.as_ref().is_none_or(|service| service.address.is_empty());
+    let of_node = row.node.record.tagged_addresses.iter().find(|(name, _)| is_on_node && name == tag);
+    own.find(|it| it.tag == tag).map(|it| &*it.address).or(of_node.map(|(_, address)| &**address))
 }
 
 fn target(row: &Row, datacenter: &str) -> Target {
-    let own = row.service.as_ref().map(|service| &service.address).filter(|address| !address.is_empty());
-    let host = own.unwrap_or(&row.node.address);
+    let host = host(row);
     let address = host.parse().ok();
     let name = match address {
         None => host.trim_end_matches('.').to_owned(),
-        Some(_) if *host == row.node.address && is_host_name(&row.node.name) => {
+        Some(_) if host == row.node.address && is_host_name(&row.node.name) => {
             format!("{}.node.{datacenter}.{DOMAIN}", row.node.name)
         }
         Some(IpAddr::V4(address)) => format!("{:08x}.addr.{datacenter}.{DOMAIN}", address.to_bits()),

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_protocols::Wire;
+use synod_replica::Versions;
 use synod_replica::model::locks::Owner;
 use synod_replica::model::{ModelError, Table};
 
@@ -67,6 +68,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) index: Index,
     pub(crate) staged: Staged,
     pub(crate) author: Author,
+    /// The cluster's version. Only the commands of the log need the true one.
+    pub(crate) version: u8,
     /// The reads so far.
     pub(crate) work: Cell<Usage>,
     /// `None` for work that cannot be refused. [`crate::footprint`] explains its bound.
@@ -81,6 +84,7 @@ impl<'a> Draft<'a> {
             index,
             staged,
             author: Author::default(),
+            version: Versions::SUPPORTED.newest,
             work: Cell::default(),
             limits: Cell::new(None),
         }

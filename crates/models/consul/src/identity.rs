@@ -3,8 +3,8 @@
 use crate::records::{Check, Key, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Service, Status, Weights};
 use synod_protocols::{NodeId, wire_format};
 
-/// Time after which the node of a failed member is deleted, in milliseconds. It is as long as in Consul,
-/// because the catalog has the only copy of the services that were registered at a member.
+/// Time after which the node of a failed member is deleted, in milliseconds, unless it has registrations. It
+/// is as long as in Consul.
 const MEMBER_RETENTION_MS: u64 = 72 * 3_600_000;
 
 /// The process that represents a node.

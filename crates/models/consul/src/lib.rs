@@ -18,6 +18,7 @@ mod author;
 pub mod blocking;
 mod catalog;
 mod command;
+mod credentials;
 pub mod dns;
 mod draft;
 mod footprint;
@@ -39,6 +40,7 @@ pub use command::{
     Answer, CatalogVerb, Command, Item, Limit, Limits, Op, Proposal, Publication, Query, Refusal, Report,
     Response, Stray, Verb,
 };
+pub use credentials::without_credentials;
 pub use identity::{Agent, Role};
 pub use layout::{Counts, KEY_BYTES_MAX};
 pub use listing::{ListReader, Listing};

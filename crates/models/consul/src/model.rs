@@ -1,19 +1,21 @@
 //! The data model.
 
 use crate::author::Author;
-use crate::blocking::Changes;
-use crate::catalog::shortened;
+use crate::blocking::{Changes, Topic};
+use crate::catalog::{check_footprint, shortened};
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, check_work, corrupt, decode};
 use crate::footprint;
 use crate::layout::{self, Counts, HEADER, Header, Usage};
 use crate::listing::{ListReader, Listing};
 use crate::mark_cache::MarkCache;
-use crate::records::{Check, Index, Indexed, MEMBER_SERVICE, Probe, SESSION_LEASES, Session, Status};
+use crate::records::{
+    Check, Index, Indexed, MEMBER_SERVICE, Node, Probe, SESSION_LEASES, Service, Session, Status,
+};
 use bytes::Bytes;
 use std::mem;
 use std::ops::{ControlFlow, RangeInclusive};
-use synod_protocols::Wire;
+use synod_protocols::{NodeId, Wire};
 use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Generation, Mode};
@@ -105,6 +107,15 @@ impl Consul {
         index > seen || (index < seen && seen < self.header.skipped_to)
     }
 
+    /// Returns the index that a list of the catalog has, without reading its records.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn catalog_index(&self, query: &Query) -> Result<Index, ModelError> {
+        let (topic, is_prefix) = Topic::of(query);
+        required(self.draft().marked(&topic, is_prefix))
+    }
+
     /// Returns the changes since the last call, see [`crate::blocking`].
     pub fn take_changes(&mut self) -> Changes {
         mem::take(&mut self.changes)
@@ -138,6 +149,19 @@ impl Consul {
     /// The state cannot be read, or is damaged.
     pub fn check(&self, node: &str, id: &str) -> Result<Option<Indexed<Check>>, ModelError> {
         required(self.draft().check(node, id))
+    }
+
+    /// Returns the command that `agent/force-leave` means for a node, or `None` if the node stays. As in
+    /// Consul, it loses nothing of an agent that is alive or returns. `members` are the current ones.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn forced_leave(
+        &self,
+        node: &str,
+        members: &[NodeId],
+    ) -> Result<Result<Option<Command>, Refusal>, ModelError> {
+        split(self.draft().forced_leave(node, members))
     }
 
     /// Tries a command on a draft, before it is proposed. Returns its [cost](synod_replica::model::Reads),
@@ -239,6 +263,21 @@ impl Consul {
         crate::keys::skip_lock_indexes(&mut self.table, from, skipped, self.header.index)
     }
 
+    /// Measures the catalog again, after a backup has [shortened](crate::without_credentials) its checks.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn recount_catalog(&mut self) -> Result<(), ModelError> {
+        let mut usage = Usage::default();
+        self.visit(&[layout::NODE], |node: Indexed<Node>| usage.add(footprint::of(&node.record)))?;
+        self.visit(&[layout::SERVICE], |service: Indexed<Service>| {
+            usage.add(footprint::of(&service.record))
+        })?;
+        self.visit(&[layout::CHECK], |check: Indexed<Check>| usage.add(check_footprint(&check)))?;
+        self.header.catalog = usage;
+        Ok(())
+    }
+
     pub(crate) fn draft(&self) -> Draft<'_> {
         Draft::new(&self.table, self.header, Index(self.header.index.0 + 1))
     }
@@ -247,6 +286,7 @@ impl Consul {
         let Proposal { command, users_revision, author, limits } = proposal;
         let mut draft = self.draft();
         draft.author = author;
+        draft.version = context.version;
         let mut items = Vec::new();
         // A member needs its node also in a full catalog: clients deregister through it.
         let is_exempt = matches!(&command, Command::Join { agent } if !agent.is_remote());
@@ -256,7 +296,9 @@ impl Consul {
                 self.table.leases_mut().begin(term);
                 return Ok(items);
             }
-            Command::Expire { term, due } => return Ok(self.expire(term, &due, limits).map(|()| items)?),
+            Command::Expire { term, due } => {
+                return Ok(self.expire(context, term, &due, limits).map(|()| items)?);
+            }
             _ if users_revision != context.cluster.users_revision => return Err(Refusal::UsersChanged.into()),
             Command::Txn { ops } => {
                 draft.limit(limits);
@@ -313,7 +355,13 @@ impl Consul {
         Ok(items)
     }
 
-    fn expire(&mut self, term: LeaseTerm, due: &[(i64, u64)], limits: Limits) -> Result<(), ModelError> {
+    fn expire(
+        &mut self,
+        context: &Context,
+        term: LeaseTerm,
+        due: &[(i64, u64)],
+        limits: Limits,
+    ) -> Result<(), ModelError> {
         let mut work = Usage::default();
         for &(lease, grant) in due {
             if !self.table.leases().may_expire(term, lease, grant) {
@@ -331,6 +379,7 @@ impl Consul {
                 continue;
             }
             let mut draft = self.draft();
+            draft.version = context.version;
             draft.work.set(work);
             required(if lease >= SESSION_LEASES { draft.end_session(lease) } else { draft.on_timer(lease) })?;
             work = draft.work.get();

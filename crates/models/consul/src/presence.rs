@@ -1,15 +1,21 @@
 //! The commands of [agents](crate::agent): joining and leaving the catalog, and correcting their records.
 
 use crate::blocking::Topic;
-use crate::command::{CatalogVerb, Limits, Publication, Refusal, Report, Stray};
+use crate::catalog::unknown;
+use crate::command::{CatalogVerb, Command, Limits, Op, Publication, Refusal, Report, Stray};
 use crate::draft::{Draft, Step, check_work};
 use crate::identity::Agent;
-use crate::layout::MEMBERS;
-use crate::records::{Check, Index, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Row, Status};
+use crate::layout::{MEMBERS, SERVICE_CHECK, named};
+use crate::records::{
+    Check, Index, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Row, Service, Status,
+};
+use core::net::IpAddr;
 use synod_protocols::NodeId;
+use synod_replica::Versions;
 
 impl Draft<'_> {
-    /// Registers an agent as healthy. It gets the name of a failed one, but none of its records.
+    /// Registers an agent as healthy. It gets the name of a failed one, but no record that may belong to
+    /// another machine.
     pub(crate) fn join(&mut self, agent: &Agent) -> Step {
         let node = &agent.node;
         let old = self.check(node, MEMBER_CHECK)?.map(|old| old.record);
@@ -25,7 +31,11 @@ impl Draft<'_> {
             let is_same_machine =
                 |it: &Node| !agent.is_remote() && !was_remote && it.address == agent.address;
             if self.node(node)?.is_some_and(|it| !is_same_machine(&it)) {
-                self.on_node(CatalogVerb::Delete, &agent.record())?;
+                if agent.is_remote() || was_remote || self.version < Versions::SECOND {
+                    self.on_node(CatalogVerb::Delete, &agent.record())?;
+                } else {
+                    self.forget_machine(node)?;
+                }
             }
         }
 
@@ -34,6 +44,16 @@ impl Draft<'_> {
             self.on_service(CatalogVerb::Set, node, &service)?;
         }
         self.set_check(node, agent.check())
+    }
+
+    /// Deletes the sessions and checks of a node, and the services that ran on its machine.
+    fn forget_machine(&mut self, node: &str) -> Step {
+        let machine = self.registered(node)?.record.address;
+        for service in self.services(node)?.iter().filter(|service| runs_on(service, &machine)) {
+            self.on_service(CatalogVerb::Delete, node, service)?;
+        }
+        self.keep_checks(node, "", &[])?;
+        self.end_dependents(node, "")
     }
 
     /// Same as [`Draft::join`], but a failed node stays so unless its inventory has the index `reconciled`.
@@ -47,6 +67,40 @@ impl Draft<'_> {
             self.on_node(CatalogVerb::Delete, &agent.record())?;
         }
         Ok(())
+    }
+
+    /// See [`Consul::forced_leave`](crate::Consul::forced_leave).
+    pub(crate) fn forced_leave(&self, node: &str, members: &[NodeId]) -> Step<Option<Command>> {
+        let own = self.check(node, MEMBER_CHECK)?.filter(|own| own.probe.is_agent());
+        let own = own.ok_or_else(|| unknown("agent", node))?;
+        let is_member = matches!(own.probe, Probe::Member { member, .. } if members.contains(&member));
+        if own.status != Status::Critical || (is_member && self.has_registrations(node)?) {
+            return Ok(None);
+        }
+
+        // The check changes if the agent returns meanwhile.
+        let verb = CatalogVerb::DeleteCas { index: own.modify_index };
+        let check = Check { id: MEMBER_CHECK.to_owned(), ..Check::default() };
+        let record = Node { name: node.to_owned(), ..Node::default() };
+        let ops = vec![
+            Op::Check { verb, node: node.to_owned(), check },
+            Op::Node { verb: CatalogVerb::Delete, node: record },
+        ];
+        Ok(Some(Command::Txn { ops }))
+    }
+
+    /// True if the node of a failed agent, which has this check, stays beyond its time. The catalog has the
+    /// only copy of the registrations at a member.
+    pub(crate) fn outlasts_agent(&self, node: &str, own: &Check) -> Step<bool> {
+        let is_member = matches!(own.probe, Probe::Member { .. });
+        Ok(is_member && self.version >= Versions::SECOND && self.has_registrations(node)?)
+    }
+
+    /// True if a member's node has more than the member's own service and check.
+    fn has_registrations(&self, node: &str) -> Step<bool> {
+        let checks = self.list::<String>(&named(SERVICE_CHECK, node, &[]))?;
+        Ok(checks.iter().any(|(_, id)| id != MEMBER_CHECK)
+            || self.services(node)?.iter().any(|service| service.id != MEMBER_SERVICE))
     }
 
     pub(crate) fn publish(&mut self, agent: &Agent, publication: &Publication, limits: Limits) -> Step {
@@ -143,6 +197,12 @@ impl Draft<'_> {
     fn status_of(&self, agent: &Agent) -> Step<Option<Status>> {
         Ok(self.check(&agent.node, MEMBER_CHECK)?.filter(|own| agent.owns(own)).map(|own| own.status))
     }
+}
+
+/// True unless a service names another machine than the one with this address.
+fn runs_on(service: &Service, machine: &str) -> bool {
+    ["", "localhost", machine].contains(&&*service.address)
+        || service.address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Describes the owner of another agent's check, if it keeps its node name.

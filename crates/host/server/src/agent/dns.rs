@@ -2,6 +2,7 @@
 
 use super::Shared;
 use super::members::relay;
+use crate::api::consul::datagrams::{BUFFER_BYTES, Bound, Datagrams};
 use crate::api::consul::dns::{PACKET_BYTES_MAX, decode, serve_stream};
 use crate::net::ClientConnection;
 use hickory_proto::op::{Message, ResponseCode};
@@ -14,29 +15,31 @@ use synod_consul::api::relayed;
 use synod_http_client::http1::Request;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::Stream;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 /// Maximum number of queries over UDP that wait for a member. Additional ones stay in the socket.
 const WAITING_MAX: usize = 32;
 
 /// Answers packets, for ever.
-pub(super) async fn serve_udp(shared: &Rc<Shared>, socket: UdpSocket) {
-    let socket = Rc::new(socket);
+pub(super) async fn serve_udp(shared: &Rc<Shared>, socket: Bound) {
+    let socket = Rc::new(Datagrams::new(socket));
     let permits = Arc::new(Semaphore::new(WAITING_MAX));
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
-        let mut packet = Vec::with_capacity(PACKET_BYTES_MAX.into());
-        let Ok((_, client)) = socket.recv_buf_from(&mut packet).await else { continue };
-        let shared = Rc::clone(shared);
-        let socket = Rc::clone(&socket);
-        spawn_connection(async move {
-            if let Some(response) = respond(&shared, Some(client), packet, "?udp").await {
-                // Ignore send errors: the client retries.
-                let _ = socket.send_to(&response, client).await;
-            }
-            drop(permit);
-        });
+        let Ok((route, packets)) = socket.receive(&mut buffer).await else { continue };
+        for packet in packets.filter(|packet| packet.len() <= PACKET_BYTES_MAX.into()) {
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            let packet = packet.to_vec();
+            let shared = Rc::clone(shared);
+            let socket = Rc::clone(&socket);
+            spawn_connection(async move {
+                if let Some(response) = respond(&shared, Some(route.client), packet, "?udp").await {
+                    socket.answer(route, &response).await;
+                }
+                drop(permit);
+            });
+        }
     }
 }
 

@@ -74,7 +74,7 @@ pub(super) fn check_former(directory: &Path, start: Start) -> Result<(), AgentEr
 
 fn write(directory: &Path, content: &[u8]) -> io::Result<()> {
     let draft = directory.join(NAME).with_extension("new");
-    // The content has the tickets of applications.
+    // The content has the tickets of applications, and the hashes of their tokens.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
     file.write_all(content)?;
     file.sync_all()?;

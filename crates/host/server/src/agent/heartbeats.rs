@@ -5,14 +5,13 @@ use crate::probes::Prober;
 use futures_util::future::abortable;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use http::{Method, StatusCode};
+use http::Method;
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 use synod_consul::Publication;
 use synod_consul::agent::{
-    Acknowledgement, Heartbeat, HeartbeatResult, ProbeRequest, ProbeResult, PublicationResult, Subject,
-    Token, Work,
+    Heartbeat, HeartbeatResult, ProbeRequest, ProbeResult, PublicationResult, Subject, Token, Work,
 };
 use synod_consul::api::relayed;
 use synod_http_client::http1::Request;
@@ -115,22 +114,16 @@ async fn send(shared: &Shared, member: &str, heartbeat: Heartbeat) -> (Heartbeat
         Ok(answer) => answer,
         Err(why) => return (HeartbeatResult::Failed, Some(why.to_string())),
     };
-    if answer.status.is_success()
-        && let Ok(acknowledgement) = Acknowledgement::from_bytes(answer.body.clone())
-    {
-        return (HeartbeatResult::Acknowledged(acknowledgement), None);
+    let result = relayed::heartbeat_result(answer.status.as_u16(), answer.body.clone());
+    if matches!(result, HeartbeatResult::Acknowledged(_)) {
+        return (result, None);
     }
 
     let text = String::from_utf8_lossy(&answer.body);
-    let (result, problem) = match answer.status.as_u16() {
-        relayed::CONFLICT => (HeartbeatResult::Refused, text.into_owned()),
-        403 => {
-            (HeartbeatResult::Refused, format!("{text}. SYNOD_USER must name a user who may write this node"))
-        }
-        200 | 404 | 405 => {
-            (HeartbeatResult::Failed, "this is not a member's Consul port: correct --join".to_owned())
-        }
-        _ => (HeartbeatResult::Failed, text.into_owned()),
+    let problem = match answer.status.as_u16() {
+        403 => format!("{text}. SYNOD_USER must name a user who may write this node"),
+        200 | 404 | 405 => "this is not a member's Consul port: correct --join".to_owned(),
+        _ => text.into_owned(),
     };
     if matches!(result, HeartbeatResult::Failed) {
         shared.members.close(member);
@@ -154,15 +147,9 @@ async fn publish(
     let Ok(answer) = shared.members.send(&member, &request, None).await else {
         return PublicationResult::Failed;
     };
-    let result = match answer.status {
-        StatusCode::OK if answer.body == "true" => return PublicationResult::Stored,
-        StatusCode::OK => return PublicationResult::Outdated,
-        status if status == relayed::UNAVAILABLE => return PublicationResult::Failed,
-        StatusCode::FORBIDDEN => PublicationResult::Denied,
-        _ => PublicationResult::Refused,
-    };
+    let result = relayed::publication_result(answer.status.as_u16(), &answer.body);
     // Several subjects are tried again one by one.
-    if let [subject] = &subjects[..] {
+    if let ([subject], PublicationResult::Denied | PublicationResult::Refused) = (&subjects[..], result) {
         tracing::warn!("cannot publish {subject}: {}", String::from_utf8_lossy(&answer.body));
     }
     result

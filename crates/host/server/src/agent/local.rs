@@ -1,24 +1,21 @@
 //! The requests that the agent serves from its own registrations.
 
-use super::members::relay;
+use super::tokens::{ask_about, maybe_hash, ticket_in};
 use super::{Shared, Stop};
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use std::time::Duration;
-use synod_consul::agent::{Caller, RelayKind, Token};
-use synod_consul::api::{Action, Endpoint, Reply, Request, RequestLimits, Site, View, relayed};
+use synod_consul::agent::{Caller, Token};
+use synod_consul::api::{Action, Endpoint, Reply, Request, RequestLimits, Site, View};
 use synod_consul::{Command, Permissions, Refusal};
-use synod_http_client::http1 as client;
 use synod_protocols::Wire;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// Maximum time for which a change waits until the catalog has it. The response is the same afterwards.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of credentials, in bytes. Larger ones are denied, because a member might refuse to read them,
 /// and so never deny them.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
-/// Pause between two searches for a token without a ticket.
-const TICKET_PAUSE: Duration = Duration::from_secs(1);
 /// The name of the datacenter until a member has told it.
 const DATACENTER_DEFAULT: &str = "dc1";
 
@@ -60,44 +57,15 @@ pub(super) async fn admit(shared: &Shared, token: Token) -> Result<Admitted, Rep
 
     let (permissions, limits) = reported.unzip();
     let caller = shared.runner.borrow().caller(token, permissions);
-    Ok(Admitted {
-        caller: caller
-            .ok_or(Reply::text(403, "Permission denied: send the token NAME:PASSWORD of a user"))?,
-        ticket,
-        site: Site { limits: limits.unwrap_or_default(), ..site(shared).await },
-    })
-}
-
-/// Gets tickets for the tokens that have none, for ever. They were sent while no member could be reached, or
-/// before authentication was enabled.
-pub(super) async fn collect_tickets(shared: &Shared) {
-    loop {
-        let wanted = shared.runner.borrow().token_without_ticket();
-        if let Some(token) = wanted
-            && let Some(answer) = ask_about(shared, &token).await
-            && matches!(answer.status, StatusCode::OK | StatusCode::FORBIDDEN)
-        {
-            shared.runner.borrow_mut().on_ticket(&token, ticket_in(&answer).unwrap_or_default());
-            shared.input.notify_one();
-        } else {
-            sleep(TICKET_PAUSE).await;
-        }
+    let caller =
+        caller.ok_or(Reply::text(403, "Permission denied: send the token NAME:PASSWORD of a user"))?;
+    if caller.permissions.is_none() {
+        let turn = shared.runner.borrow_mut().turn_of(shared.now(), &caller.token);
+        let refusal = Reply::text(429, "Too many new tokens while no member can be reached: try again later");
+        shared.sleep_until(turn.ok_or(refusal)?).await;
     }
-}
-
-/// Returns a member's response about a token, unless none can be reached.
-async fn ask_about(shared: &Shared, token: &Token) -> Option<client::Answer> {
-    let request = client::Request {
-        method: &Method::GET,
-        path: &format!("{}{}", relayed::PREFIX, relayed::PERMISSIONS),
-        headers: &shared.headers_for(token),
-        body: &Bytes::new(),
-    };
-    shared.unless_failing(relay(shared, RelayKind::Idempotent, &request, None)).await?.ok()
-}
-
-fn ticket_in(answer: &client::Answer) -> Option<Token> {
-    Some(Token(answer.headers.get(relayed::TICKET_HEADER)?.to_str().ok()?.to_owned()))
+    maybe_hash(shared, &caller.token).await;
+    Ok(Admitted { caller, ticket, site: Site { limits: limits.unwrap_or_default(), ..site(shared).await } })
 }
 
 /// Executes a request, given the rest of its path and its query.
@@ -129,6 +97,7 @@ async fn change(
         shared.runner.borrow_mut().on_ticket(&caller.token, ticket);
     }
     shared.input.notify_one();
+    maybe_hash(shared, &caller.token).await;
     let saved = shared.store.save(&shared.runner).await;
     saved.map_err(|why| Reply::text(500, format!("The change may be lost at the agent's restart. {why}")))?;
 

@@ -9,10 +9,12 @@ mod heartbeats;
 mod local;
 mod members;
 mod requests;
+mod tokens;
 
 pub use config::{AgentConfig, AgentError};
 pub use ipnet::IpNet;
 
+use crate::api::consul::datagrams::Bound;
 use crate::config::Config;
 use crate::net::{ClientConnection, Clients};
 use crate::probes::Lookups;
@@ -32,8 +34,8 @@ use synod_runtime::runtime::is_public;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::{Security, outgoing};
 use synod_storage::files::{file_limit, raise_file_limit};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Notify, watch};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -67,6 +69,8 @@ struct Shared {
     runner: RefCell<Runner>,
     store: Store,
     members: Members,
+    /// Locked while the hash of a token is computed, so that these take at most one core.
+    hashing: Arc<Mutex<()>>,
     /// The header `Authorization` of the agent's own requests.
     authorization: Option<String>,
     allows_unauthenticated: bool,
@@ -112,7 +116,7 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
     let AgentConfig { listen, dns_listen, .. } = &config;
     let http = TcpListener::bind(listen).await.map_err(failed("--listen-consul", listen))?;
     let dns_tcp = TcpListener::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
-    let dns_udp = UdpSocket::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
+    let dns_udp = dns_tcp.local_addr().and_then(Bound::new).map_err(failed("--listen-dns", dns_listen))?;
     tracing::info!("node {} at {}: HTTP at {listen}, DNS at {dns_listen}", agent.node, agent.address);
 
     raise_file_limit(0);
@@ -124,6 +128,7 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         agent,
         store,
         members,
+        hashing: Arc::default(),
         authorization: config.authorization,
         allows_unauthenticated: config.allows_unauthenticated,
         lookups: Lookups::default(),
@@ -150,7 +155,7 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         tokio::select! {
             () = heartbeats::run(&shared) => {}
             () = heartbeats::keep_saving(&shared) => {}
-            () = local::collect_tickets(&shared) => {}
+            () = tokens::complete(&shared) => {}
             () = accept(&shared, http, requests::serve) => {}
             () = accept(&shared, dns_tcp, dns::serve_tcp) => {}
             () = dns::serve_udp(&shared, dns_udp) => {}

@@ -221,7 +221,13 @@ pub(super) fn build(
     let incomplete = registration::incomplete(machine.registry()).into_iter().map(|name| {
         format!("The backup has no credentials of {name}: run `synod participant add` for it again.")
     });
-    let incomplete = incomplete.collect();
+    let checks = machine.consul().incomplete_checks().map_err(|error| failed(error.into()))?;
+    let checks = checks.iter().map(|(node, id)| {
+        format!(
+            "The backup has no credentials of Consul's check {id:?}: register it again at the member {node}."
+        )
+    });
+    let incomplete = incomplete.chain(checks).collect();
     new.finish(machine, &weak, &identity)?;
     Ok(Built {
         charter: identity.charter,

@@ -116,7 +116,6 @@ fn checks_connect_only_to_allowed_networks_also_after_a_redirect() {
     for (kind, target, status, output) in [
         ("TCP", own.to_owned(), "passing", "Success"),
         ("TCP", own.replace("127.0.0.1", "localhost"), "passing", "connect localhost"),
-        ("TCP", own.replace("127.0.0.1", "0.0.0.0"), "critical", "outside the allowed networks"),
         ("GRPC", config.client_address().to_owned(), "passing", "success"),
         ("GRPC", format!("{}/none", config.client_address()), "critical", "/none"),
         ("HTTP", format!("http://{own}"), "passing", "200 OK"),
@@ -125,11 +124,115 @@ fn checks_connect_only_to_allowed_networks_also_after_a_redirect() {
     ] {
         let check = json!({"Name": "c", kind: target, "Interval": "1s", "Timeout": "1m"});
         surely(config, "PUT", "agent/check/register", &check);
-        until(&target, || {
-            let check = &surely(config, "GET", "agent/checks", &Value::Null).json()["c"];
-            (check["Status"] == status && check["Output"].as_str()?.contains(output)).then_some(())
-        });
+        await_check(config, "c", status, output);
     }
+}
+
+/// Starts a web server whose only healthy page needs the login `ann:o@`. Returns its port.
+fn serve_health() -> u16 {
+    let web = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = web.local_addr().expect("an address").port();
+    let forbidden = TcpListener::bind("127.0.0.2:0").expect("a port");
+    std::thread::spawn(move || {
+        for mut stream in web.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n");
+            let has_all =
+                ["GET /health ", "Basic YW5uOm9A", "Consul Health Check"].map(|it| head.contains(it));
+            let status = match has_all {
+                [true, true, true] => "200 OK".to_owned(),
+                _ if head.contains("GET /old/") => "302 Found\r\nlocation: ../health#top".to_owned(),
+                _ => format!("302 Found\r\nlocation: //{}", forbidden.local_addr().expect("an address")),
+            };
+            let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+        }
+    });
+    port
+}
+
+fn await_check(config: &Config, id: &str, status: &str, output: &str) {
+    until(&format!("{id} is {status}: {output}"), || {
+        let check = &surely(config, "GET", "agent/checks", &Value::Null).json()[id];
+        (check["Status"] == status && check["Output"].as_str()?.contains(output)).then_some(())
+    });
+}
+
+#[test]
+fn checks_take_the_addresses_that_go_takes() {
+    let cluster = Cluster::with(1, |config| {
+        config.consul_check_networks = vec!["127.0.0.1/32".into()];
+        open_ports(config);
+    });
+    let config = &cluster.configs[0];
+    let port = serve_health();
+    for (kind, target, status, output) in [
+        ("TCP", format!("0.0.0.0:{port}"), "passing", "Success"),
+        ("HTTP", format!("http://ann:o%40@0.0.0.0:{port}/old/health"), "passing", "200 OK"),
+        ("HTTP", format!("http://:{port}/health"), "critical", "outside the allowed networks"),
+    ] {
+        surely(
+            config,
+            "PUT",
+            "agent/check/register",
+            &json!({"Name": target, kind: target, "Interval": "1s"}),
+        );
+        await_check(config, &target, status, output);
+    }
+}
+
+#[test]
+fn a_backup_has_no_credentials_of_checks_and_the_restored_cluster_asks_for_them() {
+    let cluster = Cluster::with(1, open_ports);
+    let port = serve_health();
+    let url = format!("http://127.0.0.1:{port}/health");
+    let checks = [
+        json!({"Name": "login", "HTTP": url.replace("//", "//ann:o%40@")}),
+        json!({"Name": "header", "HTTP": url, "Header": {"Authorization": ["Basic YW5uOm9A"]}}),
+        json!({"Name": "query", "HTTP": format!("{url}?key=hunter2")}),
+        json!({"Name": "body", "HTTP": url, "Body": "hunter2"}),
+        json!({"Name": "public", "HTTP": url, "Header": {"Accept": ["*/*"]}}),
+    ];
+    let register = |config: &Config, check: &Value| {
+        let mut check = check.clone();
+        check["Interval"] = "1s".into();
+        surely(config, "PUT", "agent/check/register", &check);
+    };
+    checks.iter().for_each(|check| register(&cluster.configs[0], check));
+    await_check(&cluster.configs[0], "header", "passing", "200 OK");
+    let file = cluster.directory.path().join("a.snapshot");
+    crate::backup::save(&cluster.endpoint(0), &file);
+    let content = String::from_utf8_lossy(&std::fs::read(&file).expect("a file")).into_owned();
+    assert!(["o%40", "YW5uOm9A", "hunter2"].iter().all(|secret| !content.contains(secret)));
+
+    let (mut restored, left) = crate::backup::restored("raft", &file);
+    assert_eq!(left.iter().filter(|line| line.contains("credentials")).count(), 4, "{left:?}");
+    restored.down(0);
+    open_ports(&mut restored.configs[0]);
+    restored.up(0);
+    let config = &restored.configs[0];
+    await_check(config, "header", "critical", "register it again");
+    let finding = || {
+        let findings = ask(config.client_address(), "GET", "/diagnosis", &[], "").json()["findings"].take();
+        findings.as_array()?.iter().find(|it| it["code"] == "credentials-missing").cloned()
+    };
+    let evidence = until("the checks are named", finding)["evidence"].to_string();
+    assert!(evidence.contains("header") && !evidence.contains("public"), "{evidence}");
+
+    checks.iter().for_each(|check| register(config, check));
+    await_check(config, "header", "passing", "200 OK");
+    until("nothing is missing", || finding().is_none().then_some(()));
+}
+
+#[test]
+fn dns_on_all_addresses_answers_from_the_one_that_was_asked() {
+    let cluster = Cluster::with(1, |config| {
+        open_ports(config);
+        config.listen_dns = config.listen_dns.as_ref().map(|it| it.replace("127.0.0.1", "0.0.0.0"));
+    });
+    let mut config = cluster.configs[0].clone();
+    // A connected socket drops packets from any other address.
+    config.listen_dns = config.listen_dns.map(|it| it.replace("0.0.0.0", "127.0.0.2"));
+    until("the node", || dig(&config, "n1.node.consul.", RecordType::A).1.pop());
 }
 
 #[test]

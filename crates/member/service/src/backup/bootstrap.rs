@@ -93,6 +93,7 @@ pub fn restore(
     skip: Skip,
 ) -> Result<(Identity, Unfinished), BootstrapError> {
     machine.reset_checksum()?;
+    machine.models_mut().consul.recount_catalog()?;
     machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
     let (mut unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
     metadata.applied = applied;

@@ -1,8 +1,9 @@
 //! Removal of credentials from a backup, because backups leave the machines and are not encrypted.
 //!
 //! A participant loses its passwords, header values and private key, and is
-//! [marked](registration::lacks_credentials) until it is registered again. The secrets that the cluster has
-//! drawn itself are replaced by their hashes, so that they do not open the cluster that the backup is from.
+//! [marked](registration::lacks_credentials) until it is registered again, and so is a check of
+//! [Consul](synod_consul::without_credentials). The secrets that the cluster has drawn itself are replaced by
+//! their hashes, so that they do not open the cluster that the backup is from.
 
 use super::ExportError;
 use crate::member::transactions::{REPLY_SCHEME, registration};
@@ -18,6 +19,7 @@ use synod_keyspaces::Secret;
 pub fn without_credentials(key: &[u8], value: Bytes) -> Result<Bytes, ExportError> {
     let secret = |Secret(words)| Secret(successor(words.map(u64::to_le_bytes).as_flattened()));
     synod_keyspaces::without_credentials(key, value, public_description, secret)
+        .and_then(|value| synod_consul::without_credentials(key, value))
         .map_err(|why| ExportError::Damaged(why.to_string()))
 }
 

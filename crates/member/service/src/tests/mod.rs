@@ -8,6 +8,7 @@
 mod applications;
 mod client;
 mod cluster;
+mod consul;
 mod consul_trees;
 mod costs;
 mod elections;

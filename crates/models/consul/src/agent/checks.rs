@@ -121,9 +121,14 @@ struct Run {
 impl Definition {
     /// Returns a check of a member's node, if the agent must run it.
     pub(super) fn of_listed(listed: &ListedCheck) -> Option<Definition> {
-        let probe = Probe::Connect { polling: listed.polling.clone()? };
+        let polling = listed.polling.clone()?;
+        let (probe, initial) = if polling.lacks_credentials() {
+            (Probe::None, Some(critical("The backup had no credentials of this check: register it again")))
+        } else {
+            (Probe::Connect { polling }, None)
+        };
         let id = listed.id.clone();
-        Some(Definition { id, create_index: listed.create_index, probe, removal: None, initial: None })
+        Some(Definition { id, create_index: listed.create_index, probe, removal: None, initial })
     }
 
     /// Returns a check of a remote agent. It sends no requests until its registration is verified.

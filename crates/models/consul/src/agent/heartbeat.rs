@@ -202,7 +202,7 @@ impl Consul {
         Ok(inventory)
     }
 
-    fn visit<T: Wire>(&self, prefix: &[u8], mut visit: impl FnMut(T)) -> Result<(), ModelError> {
+    pub(crate) fn visit<T: Wire>(&self, prefix: &[u8], mut visit: impl FnMut(T)) -> Result<(), ModelError> {
         let mut result = Ok(());
         self.table().scan(prefix, &mut |_, value| {
             result = decode(value.clone()).map(&mut visit);

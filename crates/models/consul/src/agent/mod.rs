@@ -17,7 +17,7 @@
 //!
 //! **A machine has no permissions for services.** Otherwise any machine could take the place of any service.
 //! So each [`Publication`] has the token of the application that has registered it. After a restart, that is
-//! the ticket which a member has issued for it, because the file has no passwords.
+//! the ticket which a member has issued for it, because the file has only slow hashes of passwords.
 //!
 //! **An agent has a [`Key`](crate::Key)**, which it draws once for each boot. An agent with another key gets
 //! the node only after the lease has expired, and without its services and sessions.
@@ -30,7 +30,7 @@ mod reconciliation;
 mod registry;
 mod relay;
 mod runner;
-mod tickets;
+mod tokens;
 
 pub(crate) use checks::REPORTS_BYTES_MAX;
 pub use checks::{ProbeRequest, ProbeResult, RunId};
@@ -41,6 +41,7 @@ pub(crate) use registry::PUBLICATION_BYTES_MAX;
 pub use registry::{Caller, Subject, Token};
 pub use relay::{Failure, Relay, RelayKind};
 pub use runner::{HeartbeatResult, MessageId, PublicationResult, Runner, Work};
+pub use tokens::Salt;
 
 #[cfg(doc)]
 use crate::Publication;

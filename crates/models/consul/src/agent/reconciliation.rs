@@ -26,6 +26,8 @@ pub(super) struct Differences {
     refusals: BTreeMap<Subject, Refused>,
     /// Services with new tags. Checksums do not show that if the catalog may override them.
     retagged: BTreeSet<Subject>,
+    /// Nothing is published before this time.
+    paused_until: Time,
 }
 
 /// The refused publications of one subject.
@@ -44,8 +46,10 @@ impl Differences {
         let checks = BTreeMap::from_iter(inventory.checks.iter().map(|it| (&it.id, it.checksum)));
         self.retagged.retain(|subject| registry.0.contains_key(subject));
         self.outdated.clear();
-        for (subject, Registration { service, checks: own, .. }) in &registry.0 {
-            let lacks_service = self.retagged.contains(subject)
+        for (subject, Registration { service, checks: own, is_verified, .. }) in &registry.0 {
+            // Only a publication verifies a token, and the response to an earlier one may have been lost.
+            let lacks_service = !is_verified
+                || self.retagged.contains(subject)
                 || service.as_ref().is_some_and(|it| services.get(&it.id) != Some(&it.checksum()));
             if lacks_service || own.iter().any(|it| checks.get(&it.id) != Some(&it.as_published().checksum()))
             {
@@ -102,18 +106,31 @@ impl Differences {
         refused.is_lasting = is_denied || refused.count >= REFUSALS_MAX;
     }
 
+    /// Takes a publication that the cluster has not judged.
+    pub(super) fn on_deferred(&mut self, until: Time) {
+        self.paused_until = until;
+    }
+
+    /// Forgets the refusals of the subjects with this token, because they had only its ticket.
+    pub(super) fn on_recognized(&mut self, registry: &Registry, token: &Token) {
+        self.refusals.retain(|subject, _| registry.0.get(subject).is_none_or(|it| it.token != *token));
+    }
+
     /// Lets a subject be published alone, after it was refused together with others.
     pub(super) fn isolate(&mut self, subject: Subject) {
         self.refusals.entry(subject).or_default();
     }
 
-    /// Returns the next publication with its token and its subjects. Refused ones come last.
+    /// Returns the next publication with its login and its subjects. Refused ones come last.
     pub(super) fn publication(
         &self,
         now: Time,
         registry: &Registry,
         status_of: impl Fn(&Check) -> Status,
     ) -> Option<(Publication, Token, Vec<Subject>)> {
+        if now < self.paused_until {
+            return None;
+        }
         // Without the node's own checks, its services could seem healthy.
         let is_check = |subject: &Subject| matches!(subject, Subject::Check(_));
         let lacks_check = self.hides_maintenance()
@@ -145,7 +162,7 @@ impl Differences {
             publication.checks.extend(checks.map(|it| Check { status: status_of(it), ..it.as_published() }));
             subjects.push(subject.clone());
         }
-        Some((publication, token.clone(), subjects))
+        Some((publication, token.login(), subjects))
     }
 
     /// Returns the strays for one heartbeat.

@@ -2,7 +2,8 @@
 //!
 //! The agent asks a member for the permissions of each caller. If it reaches none, a caller may add
 //! registrations, and use those that have its own token. A new one is then *unverified*: its checks send no
-//! requests, and it is dropped if the cluster denies its publication.
+//! requests, and it is dropped if the cluster denies its token. If a restart has lost that token, the
+//! registration waits until its application sends the token again.
 
 use crate::author::{Grants, Permissions};
 use crate::catalog::unknown;
@@ -232,8 +233,7 @@ impl Change<'_> {
             return Err(unknown("service", &service.id));
         }
         if verb != CatalogVerb::Get {
-            self.write(subject.clone())?;
-            self.registry.0.remove(&subject);
+            self.remove(subject)?;
         }
         Ok(())
     }
@@ -245,11 +245,9 @@ impl Change<'_> {
         }
         match self.registry.check(&check.id).map(|(subject, _)| subject.clone()) {
             None if verb == CatalogVerb::Get => return Err(unknown("check", &check.id)),
+            Some(subject @ Subject::Check(_)) if verb != CatalogVerb::Get => self.remove(subject)?,
             Some(subject) if verb != CatalogVerb::Get => {
-                self.write(subject.clone())?.checks.retain(|it| it.id != check.id);
-                if matches!(subject, Subject::Check(_)) {
-                    self.registry.0.remove(&subject);
-                }
+                self.write(subject)?.checks.retain(|it| it.id != check.id);
             }
             _ => {}
         }
@@ -276,6 +274,16 @@ impl Change<'_> {
             self.touched.push(subject);
         }
         Ok(registration)
+    }
+
+    /// Removes an existing registration. An unverified one may never see its token again, so the permission
+    /// is enough.
+    fn remove(&mut self, subject: Subject) -> Result<(), Refusal> {
+        let has_permissions = self.caller.permissions.is_some();
+        self.registry.0.entry(subject.clone()).and_modify(|it| it.is_verified |= has_permissions);
+        self.write(subject.clone())?;
+        self.registry.0.remove(&subject);
+        Ok(())
     }
 
     fn blank(&self) -> Registration {

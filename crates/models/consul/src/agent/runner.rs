@@ -9,12 +9,12 @@ use super::heartbeat::{Acknowledgement, Directory, Heartbeat, Inventory, Standin
 use super::members::{Attempt, Contact, Search, Timing, with_scheme_of};
 use super::reconciliation::Differences;
 use super::registry::{Caller, Registration, Subject, Token};
-use super::tickets::Tickets;
+use super::tokens::{Salt, Tokens};
 use crate::author::Permissions;
 use crate::catalog::{require_ttl, unknown};
 use crate::command::{Command, Item, Op, Publication, Query, Refusal};
 use crate::identity::Agent;
-use crate::records::{Check, Indexed, Probe, Row, Status};
+use crate::records::{Check, Indexed, Polling, Probe, Row, Status};
 use bytes::Bytes;
 use std::mem;
 use std::sync::Arc;
@@ -51,6 +51,8 @@ pub enum PublicationResult {
     Denied,
     /// The member has another objection, such as a full catalog.
     Refused,
+    /// The member is overloaded, or does not know the outcome. That says nothing about the records.
+    Deferred,
     /// The member cannot be reached, or has no quorum.
     Failed,
 }
@@ -92,7 +94,7 @@ pub struct Runner {
     timing: Timing,
     /// A member's agent has an empty one, and never saves it.
     file: AgentFile,
-    tickets: Tickets,
+    tokens: Tokens,
     is_unsaved: bool,
     checks: Checks,
     /// `None` while the agent does not know the catalog's records.
@@ -135,7 +137,7 @@ impl Runner {
             agent,
             timing,
             members: file.members(None),
-            tickets: Tickets::new(&file.registry),
+            tokens: Tokens::new(&file.registry, Salt(file.key().0)),
             file,
             is_unsaved: true,
             checks: Checks::default(),
@@ -221,22 +223,24 @@ impl Runner {
         };
         if result == PublicationResult::Failed {
             return self.become_searching(now);
+        } else if result == PublicationResult::Deferred {
+            self.differences.on_deferred(now + self.timing.grace());
         }
 
         let is_alone = sent.len() == 1;
         // The result says nothing about a later registration.
         sent.retain(|(subject, old)| self.file.registry.0.get(subject) == Some(old));
         let mut has_changed = false;
-        for (subject, Registration { is_verified, .. }) in sent {
+        for (subject, Registration { is_verified, token, .. }) in sent {
             match result {
                 PublicationResult::Stored => {
                     self.differences.on_published(&subject);
                     self.file.registry.0.entry(subject).and_modify(|it| it.is_verified = true);
                     has_changed |= !is_verified;
                 }
-                PublicationResult::Outdated | PublicationResult::Failed => {}
+                PublicationResult::Outdated | PublicationResult::Deferred | PublicationResult::Failed => {}
                 _ if !is_alone => self.differences.isolate(subject),
-                PublicationResult::Denied if !is_verified => {
+                PublicationResult::Denied if !is_verified && !token.is_stored() => {
                     self.file.registry.0.remove(&subject);
                     has_changed = true;
                 }
@@ -286,22 +290,12 @@ impl Runner {
     pub fn take_unsaved(&mut self) -> Option<Bytes> {
         mem::take(&mut self.is_unsaved).then(|| {
             self.file.critical = self.checks.critical_ttl_checks();
-            let stored = self.tickets.replace_tokens(&self.file.registry, self.needs_tokens());
+            let stored = self.tokens.replace_secrets(&self.file.registry, self.needs_tokens());
             let registry = mem::replace(&mut self.file.registry, stored);
             let content = self.file.content();
             self.file.registry = registry;
             content
         })
-    }
-
-    /// Returns the token of a registration for which the host should ask a member, to get its ticket.
-    pub fn token_without_ticket(&self) -> Option<Token> {
-        self.tickets.missing(&self.file.registry).filter(|_| self.needs_tokens()).cloned()
-    }
-
-    /// Takes the ticket for the token of a registration. It is empty if the member has issued none.
-    pub fn on_ticket(&mut self, token: &Token, ticket: Token) {
-        self.is_unsaved |= self.tickets.insert(&self.file.registry, token, ticket);
     }
 
     /// Returns the state as of the last poll.
@@ -322,6 +316,12 @@ impl Runner {
     /// True if the cluster's authentication was enabled at the last heartbeat.
     pub fn needs_tokens(&self) -> bool {
         self.file.directory.as_ref().is_some_and(|directory| directory.needs_tokens)
+    }
+
+    /// Returns the ids of a member's checks that cannot run, because a backup has left out their credentials.
+    pub fn incomplete_checks(&self) -> impl Iterator<Item = &str> {
+        let listed = self.inventory.iter().flat_map(|inventory| &inventory.checks);
+        listed.filter(|it| it.polling.as_ref().is_some_and(Polling::lacks_credentials)).map(|it| &*it.id)
     }
 
     /// Returns the number of runs of checks.
@@ -459,12 +459,51 @@ impl Runner {
     }
 }
 
+/// The tokens of applications.
+impl Runner {
+    /// Returns the time before which a caller must get no answer, if no member has verified its token. This
+    /// limits the rate of guesses. Returns `None` if too many wait already, so the caller must be refused.
+    pub fn turn_of(&mut self, now: Time, token: &Token) -> Option<Time> {
+        self.tokens.turn_of(now, &self.file.registry, token)
+    }
+
+    /// Returns a salt if the host must compute a slow hash of this token, for [`Runner::on_hash`]. It asks
+    /// before a caller's request, and again before it saves that caller's change.
+    pub fn salt_for(&self, token: &Token) -> Option<Salt> {
+        self.tokens.salt_for(&self.file.registry, token)
+    }
+
+    /// Returns the token of a registration that has no hash, for example because an older file had it.
+    pub fn token_without_hash(&self) -> Option<Token> {
+        self.tokens.without_hash(&self.file.registry).cloned()
+    }
+
+    /// Takes the hash of a token. The registrations from before a restart that had this token get it back.
+    pub fn on_hash(&mut self, token: &Token, hash: String) {
+        if self.tokens.on_hash(&mut self.file.registry, token, hash) {
+            self.differences.on_recognized(&self.file.registry, token);
+            self.is_unsaved = true;
+        }
+    }
+
+    /// Returns the token of a registration for which the host should ask a member, to get its ticket.
+    pub fn token_without_ticket(&self) -> Option<Token> {
+        self.tokens.without_ticket(&self.file.registry).filter(|_| self.needs_tokens()).cloned()
+    }
+
+    /// Takes the ticket for the token of a registration. It is empty if the member has issued none.
+    pub fn on_ticket(&mut self, token: &Token, ticket: Token) {
+        self.is_unsaved |= self.tokens.on_ticket(&self.file.registry, token, ticket);
+    }
+}
+
 /// The requests that a remote agent [serves itself](crate::api::Endpoint::is_local).
 impl Runner {
     /// Returns a caller, given the permissions that a member has reported, if any has responded. Returns
     /// `None` if it has no token, and the cluster is known to require one.
     pub fn caller(&self, token: Token, reported: Option<Permissions>) -> Option<Caller> {
         let permissions = match (reported, self.file.directory.as_ref().map(|it| it.needs_tokens)) {
+            _ if token.is_stored() => return None,
             (None, Some(false)) => Some(Permissions::default()),
             (None, Some(true)) if token.0.is_empty() => return None,
             (reported, _) => reported,

@@ -2,6 +2,7 @@
 
 use super::fields::{Fields, duration};
 use super::{Parsed, Reply, Request, bad, unsupported};
+use crate::catalog::OUTPUT_BYTES_MAX;
 use crate::command::{CatalogVerb, Op, Verb};
 use crate::draft::validate;
 use crate::records::{
@@ -29,6 +30,7 @@ const DEREGISTER_MS_MIN: u64 = 60_000;
 const NO_SCRIPTS: &str = "Synod never runs script checks: use a TTL, HTTP, TCP or gRPC check";
 
 pub(super) fn session(request: &Request<'_>, body: Fields<'_>) -> Parsed<Session> {
+    check_namespace(body)?;
     let refuse = |why: String| Err(Reply::text(500, why));
     let ttl = body.text("TTL")?;
     let ttl_ms = match duration(&ttl).map(|time| time.as_nanos().div_ceil(1_000_000) as u64) {
@@ -120,6 +122,7 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
 
 pub(super) fn catalog_deregistration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
     request.check_datacenter(&body.text("Datacenter")?)?;
+    check_namespace(body)?;
     let node = provided(body.text("Node")?, "node")?;
     let verb = CatalogVerb::Delete;
     Ok(vec![if body.has("ServiceID") {
@@ -227,6 +230,7 @@ fn key_op(fields: Fields<'_>) -> Parsed<Op> {
 
 fn node(fields: Fields<'_>, meta: &str) -> Parsed<Node> {
     check_namespace(fields)?;
+    refuse_any(fields, "nodes", &["Locality", "PeerName"])?;
     Ok(Node {
         name: fields.text("Node")?,
         id: fields.text("ID")?,
@@ -242,6 +246,7 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
     if has_sidecar || ["Kind", "Connect", "Proxy"].iter().any(|field| fields.has(field)) {
         return Err(unsupported("the service mesh"));
     }
+    refuse_any(fields, "services", &["Ports", "SocketPath", "Locality", "PeerName"])?;
     let mut tagged_addresses = Vec::new();
     for (tag, value) in fields.object("TaggedAddresses")?.entries() {
         let place = Fields::of(value)?;
@@ -278,6 +283,10 @@ fn checks<'a>(request: &Request<'_>, body: Fields<'a>, names: &[&str]) -> Parsed
 }
 
 fn check(fields: Fields<'_>) -> Parsed<Check> {
+    check_namespace(fields)?;
+    // Nobody would run such a check, so it would keep its first status.
+    let targets = ["HTTP", "TCP", "UDP", "GRPC", "H2PING", "OSService"];
+    refuse_any(fields.object("Definition")?, "a check's Definition", &targets)?;
     Ok(Check {
         id: fields.first_text(&["ID", "CheckID", "Name"])?,
         name: fields.text("Name")?,
@@ -303,9 +312,13 @@ fn agent_check(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Check> {
 }
 
 fn probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Probe> {
-    let others = ["H2PING", "UDP", "OSService", "AliasNode", "AliasService", "TCPUseTLS"];
-    if let Some(kind) = others.iter().find(|kind| fields.has(kind)) {
-        return Err(unsupported(&format!("checks with {kind}")));
+    refuse_any(fields, "checks", &["H2PING", "UDP", "OSService", "AliasNode", "AliasService", "TCPUseTLS"])?;
+    // Any other number causes no warning.
+    if (1..fields.number("FailuresBeforeCritical")?).contains(&fields.number("FailuresBeforeWarning")?) {
+        return Err(unsupported("checks with FailuresBeforeWarning"));
+    }
+    if ![0, OUTPUT_BYTES_MAX as u64].contains(&fields.number("OutputMaxSize")?) {
+        return Err(unsupported("checks with OutputMaxSize"));
     }
     if ["Args", "ScriptArgs", "Script", "DockerContainerID"].iter().any(|field| fields.has(field)) {
         return Ok(Probe::Script);
@@ -370,6 +383,12 @@ fn http_probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<HttpProbe> {
         tls: tls_probe(fields)?,
         follows_redirects: !fields.flag("DisableRedirects")?,
     })
+}
+
+/// Refuses fields that would change an answer of Consul.
+fn refuse_any(fields: Fields<'_>, what: &str, names: &[&str]) -> Parsed<()> {
+    let found = names.iter().find(|name| fields.has(name));
+    found.map_or(Ok(()), |name| Err(unsupported(&format!("{what} with {name}"))))
 }
 
 /// Refuses another namespace. Ignoring it would mix the data of two.

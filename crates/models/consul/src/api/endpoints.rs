@@ -6,7 +6,7 @@ use super::view::{Form, View};
 use super::{Action, Description, DnsPacket, Parsed, Read, Reply, Request, bad, relayed, unsupported};
 use crate::agent::RelayKind;
 use crate::command::{CatalogVerb, Command, Op, Query, Verb};
-use crate::records::{Content, Index, Node, SessionId, Status};
+use crate::records::{Content, Index, SessionId, Status};
 use synod_auth::Access::{Admin, Open, User};
 use synod_auth::{Access, Route, Scope};
 
@@ -39,7 +39,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     endpoint("Consul GET /v1/synod/locks", READ_KEYS, |r| read(r, Query::Locks, Form::List)),
     endpoint("Consul PUT /v1/synod/agent/heartbeat", WRITE_CATALOG, relayed::heartbeat),
     endpoint("Consul PUT /v1/synod/agent/publish", WRITE_CATALOG, |r| {
-        write(r, relayed::publication(r)?, Form::True)
+        write(r, relayed::publication(r)?, Form::Published)
     }),
     endpoint("Consul GET /v1/synod/agent/permissions", User, |_| Ok(Action::Authorize)),
     endpoint("Consul PUT /v1/synod/agent/dns", READ_CATALOG, |r| {
@@ -148,9 +148,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
         report(r, definitions::status(&body.text("Status")?)?, &body.text("Output")?)
     }),
     endpoint("Consul PUT /v1/agent/force-leave/", Admin, |r| {
-        let node = Node { name: node(r)?, ..Node::default() };
-        let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| Op::Node { verb, node: node.clone() });
-        change(r, ops.into(), Form::True)
+        Ok(Action::ForceLeave(node(r)?, View::new(r, Form::True)?))
     }),
     // A member notices new certificates by itself, and no other setting can be reloaded.
     endpoint("Consul PUT /v1/agent/reload", Admin, |r| describe(r, Description::Nothing)),

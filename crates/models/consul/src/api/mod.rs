@@ -37,6 +37,8 @@ pub enum Action {
     Write(Command, View),
     /// Reads a session, and renews its lease if it has one. If that has ended, the result is empty.
     Renew(SessionId, View),
+    /// Deletes the node with this name, if its agent is [gone](crate::Consul::forced_leave).
+    ForceLeave(String, View),
     /// Serves the heartbeat of a remote agent.
     Heartbeat(Heartbeat),
     /// Tells a remote agent the permissions of its client.
@@ -97,6 +99,8 @@ pub enum Operation {
     Write(Write),
     /// Renews a session.
     Renew(SessionId),
+    /// Deletes the node of an agent that is gone.
+    ForceLeave(String),
     /// Serves the heartbeat of a remote agent.
     Heartbeat(Heartbeat),
     /// Returns the caller's [`Permissions`](crate::Permissions).
@@ -130,6 +134,7 @@ impl Action {
                 (Operation::Write(write), Rendering::View(view))
             }
             Action::Renew(session, view) => (Operation::Renew(session), Rendering::View(view)),
+            Action::ForceLeave(node, view) => (Operation::ForceLeave(node), Rendering::View(view)),
             Action::Describe(description) => (Operation::Describe, Rendering::Description(description)),
             Action::Heartbeat(heartbeat) => (Operation::Heartbeat(heartbeat), Rendering::Empty),
             Action::Authorize => (Operation::Authorize, Rendering::Empty),

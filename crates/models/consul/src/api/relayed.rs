@@ -1,12 +1,14 @@
 //! The HTTP protocol between `synod agent` and a member.
 
 use super::{Action, Parsed, Reply, Request, RequestLimits, bad};
-use crate::agent::{Acknowledgement, Heartbeat, PUBLICATION_BYTES_MAX, REPORTS_BYTES_MAX, Timing};
+use crate::agent::{Acknowledgement, Heartbeat, HeartbeatResult, PublicationResult, Timing};
+use crate::agent::{PUBLICATION_BYTES_MAX, REPORTS_BYTES_MAX};
 use crate::author::Permissions;
-use crate::command::{Command, Publication, Refusal};
+use crate::command::{Command, Limit, Publication, Refusal, Response};
 use crate::dns::is_host_name;
 use crate::identity::{Agent, Role};
 use crate::records::{Check, Key, MEMBER_CHECK, Probe};
+use bytes::Bytes;
 use core::net::IpAddr;
 use synod_protocols::Wire;
 
@@ -27,7 +29,7 @@ pub const TICKET_HEADER: &str = "synod-ticket";
 pub const DNS: &str = "/v1/synod/agent/dns";
 /// Status of a relayed request that this member has not executed, but another one may.
 pub const UNAVAILABLE: u16 = 503;
-/// Status of a heartbeat whose agent cannot have its node.
+/// Status of a heartbeat whose agent cannot have its node, and of a publication that cannot be stored.
 pub const CONFLICT: u16 = 409;
 
 /// Returns a remote agent, or `None` if its name or address cannot be used in DNS.
@@ -64,6 +66,43 @@ pub fn acknowledgement(result: &Result<Acknowledgement, Refusal>) -> Reply {
         Ok(acknowledgement) => Reply::text(200, acknowledgement.to_bytes()),
         Err(why @ Refusal::UsersChanged) => Reply::text(UNAVAILABLE, why.to_string()),
         Err(why) => Reply::text(CONFLICT, why.to_string()),
+    }
+}
+
+/// Interprets the response to a heartbeat.
+pub fn heartbeat_result(status: u16, body: Bytes) -> HeartbeatResult {
+    match status {
+        200 => {
+            Acknowledgement::from_bytes(body).map_or(HeartbeatResult::Failed, HeartbeatResult::Acknowledged)
+        }
+        403 | CONFLICT => HeartbeatResult::Refused,
+        _ => HeartbeatResult::Failed,
+    }
+}
+
+/// Creates the response to a publication.
+pub fn published(result: &Response) -> Reply {
+    let Err(why) = result else { return Reply::json(&true.into()) };
+    let text = |status| Reply::text(status, why.to_string());
+    match why {
+        Refusal::Condition(_) => Reply::json(&false.into()),
+        Refusal::Denied(_) => text(403),
+        Refusal::UsersChanged => text(UNAVAILABLE),
+        Refusal::TooMany(_) => text(CONFLICT).at(Limit::Records.name()),
+        Refusal::TooMuch(limit) => text(CONFLICT).at(limit.name()),
+        Refusal::Failed(_) | Refusal::Missing(_) | Refusal::Invalid(_) => text(CONFLICT),
+    }
+}
+
+/// Interprets the response to a publication. Refusals withdraw a service, so only a verdict counts as one.
+pub fn publication_result(status: u16, body: &[u8]) -> PublicationResult {
+    match status {
+        200 if body == b"true" => PublicationResult::Stored,
+        200 => PublicationResult::Outdated,
+        403 => PublicationResult::Denied,
+        400 | CONFLICT | 413 => PublicationResult::Refused,
+        UNAVAILABLE => PublicationResult::Failed,
+        _ => PublicationResult::Deferred,
     }
 }
 

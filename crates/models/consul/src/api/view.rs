@@ -1,7 +1,7 @@
 //! Selection and form of results.
 
 use super::filter::{ANY_KEY, Filter};
-use super::{Parsed, Readable, Reply, Request, bad, documents};
+use super::{Parsed, Readable, Reply, Request, bad, documents, relayed};
 use crate::catalog::unknown;
 use crate::command::{Item, Limit, Refusal, Response};
 use crate::records::{
@@ -21,6 +21,8 @@ pub(super) enum Form {
     Empty,
     /// `true`, or `false` if a condition has failed.
     True,
+    /// The response to a remote agent's publication.
+    Published,
     Txn,
     /// Entries or sessions, also none.
     List,
@@ -104,6 +106,7 @@ impl View {
     /// Creates the response.
     pub fn reply(&self, result: &Response) -> Reply {
         let mut reply = match result {
+            _ if self.form == Form::Published => relayed::published(result),
             Ok(items) => self.success(&Vec::from_iter(items.iter().filter(|it| self.readable.includes(it)))),
             Err(refusal) => self.failure(refusal),
         };

@@ -7,6 +7,7 @@ use synod_consul::agent::{
 };
 use synod_consul::{Index, Polling, Report, Status, Thresholds};
 use synod_protocols::Time;
+use synod_replica::Versions;
 
 const REMOTE_TTL: Duration = Duration::from_millis(Timing::REMOTE_TTL_MS);
 
@@ -51,7 +52,7 @@ fn a_member_keeps_the_services_of_a_predecessor_only_on_the_same_machine() {
 }
 
 #[test]
-fn the_checks_of_a_failed_member_must_run_again_and_its_node_is_removed_after_three_days() {
+fn the_checks_of_a_failed_member_must_run_again_and_version_3_removes_its_node_after_three_days() {
     let mut member = Member::new();
     let check = json!({"TCP": ":80", "Interval": "1s", "Status": "passing"});
     member.put("agent/service/register", json!({"Name": "web", "Check": check}));
@@ -62,6 +63,66 @@ fn the_checks_of_a_failed_member_must_run_again_and_its_node_is_removed_after_th
     member.expire(MEMBER_TTL);
     member.expire(Duration::from_secs(72 * 3_600));
     assert_eq!(member.consul.counts().catalog, 0);
+}
+
+#[test]
+fn a_member_keeps_its_registrations_however_long_it_is_away_and_wherever_it_returns() {
+    const DAYS: Duration = Duration::from_secs(72 * 3_600);
+    let mut member = Member::new();
+    member.context.version = Versions::SECOND;
+    member.put("agent/service/register", json!({"Name": "web"}));
+    member.expire(MEMBER_TTL);
+    assert_eq!([member.expire(DAYS), member.expire(DAYS)], [1, 1]);
+    member.enter(Agent { address: "::2".into(), ..member.site.agent.clone() });
+    assert_eq!(member.column("health/service/web?passing", "/Node/Address"), json!(["::2"]));
+
+    member.put("agent/service/deregister/web", "");
+    member.expire(MEMBER_TTL);
+    member.expire(DAYS);
+    assert_eq!(member.consul.counts().catalog, 0);
+}
+
+#[test]
+fn a_successor_on_another_machine_keeps_the_services_that_did_not_run_on_the_old_one() {
+    let mut member = Member::new();
+    member.context.version = Versions::SECOND;
+    member.enter(Agent { address: "::2".into(), ..member.site.agent.clone() });
+    for address in ["", "::1", "::2", "::7"] {
+        let service =
+            json!({"ID": format!("at{address}"), "Name": "web", "Address": address, "Check": {"TTL": "1m"}});
+        member.put("agent/service/register", service);
+    }
+    member.put("agent/maintenance?enable=true", "");
+    member.session(json!({"Checks": []}));
+    member.expire(MEMBER_TTL);
+    let role = Role::Member { id: NodeId(2), port: 1 };
+    member.enter(Agent { address: "::3".into(), role, ..member.site.agent.clone() });
+    assert_eq!(member.column("catalog/service/web", "/ServiceID"), json!(["at::7"]));
+    assert_eq!(member.column("health/node/m", "/CheckID"), json!(["serfHealth", "service:at::7"]));
+    assert_eq!(member.get("session/list"), json!([]));
+}
+
+#[test]
+fn a_forced_leave_loses_nothing_of_an_agent_that_is_alive_or_may_return() {
+    let decide = |member: &Member, node, members: &[NodeId]| {
+        member.consul.forced_leave(node, members).expect("a consistent state")
+    };
+    let mut member = Member::new().with_web();
+    let own = member.site.agent.clone();
+    member.put("agent/service/register", json!({"Name": "db"}));
+    member.enter(remote("a", "::1", 1));
+    assert_eq!([decide(&member, "m", &[]), decide(&member, "a", &[])], [Ok(None), Ok(None)]);
+    assert!(decide(&member, "n1", &[]).is_err(), "it has no agent");
+
+    member.expire(MEMBER_TTL);
+    member.expire(REMOTE_TTL);
+    assert_eq!(decide(&member, "m", &[NodeId(1)]), Ok(None));
+    let [removed, failed] =
+        ["m", "a"].map(|node| decide(&member, node, &[]).ok().flatten().expect("it is gone"));
+    member.join(&own).expect("its own name");
+    assert!(member.apply(removed).is_err() && member.apply(failed).is_ok());
+    assert_eq!(member.column("agent/members", "/Name"), json!(["m"]));
+    assert_eq!(member.column("catalog/service/db", "/Node"), json!(["m"]));
 }
 
 #[test]

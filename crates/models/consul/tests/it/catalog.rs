@@ -2,7 +2,7 @@
 
 use super::*;
 use synod_consul::Status;
-use synod_consul::dns::{Lookup, lookup, targets};
+use synod_consul::dns::{Lookup, Records, lookup, targets};
 
 #[test]
 fn a_failed_member_loses_its_sessions_and_joins_again() {
@@ -101,6 +101,7 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
     for (name, expected) in [
         ("web.service.consul", &["n1.node.dc1.consul", "n2.node.dc1.consul"][..]),
         ("b.web.service.dc1.consul", &["n1.node.dc1.consul"]),
+        ("b.web.service.dc1.dc.consul", &["n1.node.dc1.consul"]),
         ("_web._b.service.consul", &["n1.node.dc1.consul"]),
         ("n3.node.consul", &["n3.node.dc1.consul"]),
         ("_db._tcp.consul", &["0a000009.addr.dc1.consul"]),
@@ -113,6 +114,24 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
         ["0a000009.addr.dc1.consul", "web.service.dc2.consul", "service.consul", "example.org"].map(meaning),
         [Lookup::Address([10, 0, 0, 9].into()), Lookup::Unknown, Lookup::Parent, Lookup::Foreign]
     );
+}
+
+#[test]
+fn dns_prefers_the_tagged_address_of_each_family() {
+    let mut member = Member::new();
+    let tagged = json!({"lan_ipv6": {"Address": "::3"}, "wan_ipv4": {"Address": "10.0.0.9"}});
+    for (service, expected) in [
+        (json!({"Service": "web"}), &["10.0.0.1", "::1"][..]),
+        (json!({"Service": "web", "Address": "10.0.0.2"}), &["10.0.0.2"]),
+        (json!({"Service": "web", "Address": "10.0.0.3", "TaggedAddresses": tagged}), &["10.0.0.3", "::3"]),
+    ] {
+        let node = json!({
+            "Node": "n", "Address": "10.0.0.1", "TaggedAddresses": {"lan_ipv6": "::1"}, "Service": service,
+        });
+        member.put("catalog/register", node);
+        let found = Records::of(&member.read(&Query::Health("web".into())).items, None, "dc1");
+        assert_eq!(Vec::from_iter(found.ipv4.iter().chain(&found.ipv6).map(ToString::to_string)), expected);
+    }
 }
 
 #[test]

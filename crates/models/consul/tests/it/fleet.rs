@@ -4,8 +4,8 @@ use super::*;
 use std::collections::BTreeMap;
 use synod_auth::Names;
 use synod_consul::agent::{
-    Acknowledgement, AgentFile, Directory, FileError, Heartbeat, HeartbeatResult, ProbeResult,
-    PublicationResult, Runner, Start, Timing, Token, Work,
+    Acknowledgement, AgentFile, Directory, FileError, Heartbeat, HeartbeatResult, ProbeResult, Runner, Start,
+    Timing, Token, Work,
 };
 use synod_consul::{Grants, Index, Permissions, Refusal, Status, dns};
 use synod_protocols::Time;
@@ -22,6 +22,8 @@ struct Fleet {
     advertised: Option<Vec<String>>,
     /// If true, a token is the name of the only service that it may write.
     needs_tokens: bool,
+    /// The status with which members answer publications, after executing them if the flag is set.
+    publication_status: Option<(u16, bool)>,
     machines: BTreeMap<&'static str, Machine>,
     starts: u64,
     /// True if DNS has named an instance of `web` since the last [`Fleet::run`] began.
@@ -37,6 +39,15 @@ struct Machine {
     is_cut_off: bool,
 }
 
+impl Machine {
+    fn maybe_hash(&mut self, token: &Token) {
+        if let Some(salt) = self.runner.salt_for(token) {
+            self.runner
+                .on_hash(token, crc32fast::hash(format!("{salt:?}{}", token.0).as_bytes()).to_string());
+        }
+    }
+}
+
 impl Fleet {
     /// Returns a fleet with the machine `::a`, which is the node `a`.
     fn new() -> Fleet {
@@ -49,6 +60,7 @@ impl Fleet {
             members: vec!["m1".into()],
             advertised: None,
             needs_tokens: false,
+            publication_status: None,
             machines: BTreeMap::new(),
             starts: 0,
             was_named: false,
@@ -84,6 +96,12 @@ impl Fleet {
         self.machines.remove("::a").expect("it runs").runner.take_unsaved()
     }
 
+    fn restart(&mut self) {
+        self.a().runner.hand_over();
+        let file = self.kill();
+        self.start("::a", "a", file, "first");
+    }
+
     fn a(&mut self) -> &mut Machine {
         self.machines.get_mut("::a").expect("it runs")
     }
@@ -97,6 +115,7 @@ impl Fleet {
         let Some(caller) = machine.runner.caller(Token(token.into()), reported) else {
             return (403, Value::Null);
         };
+        machine.maybe_hash(&caller.token);
         self.cluster.site.agent = machine.agent.clone();
         let reply = match self.cluster.action(line, body.to_string().into()).expect("a valid request") {
             Action::Read(read, view) => view.reply(&Ok(machine.runner.read(&caller, &read.query))),
@@ -105,6 +124,10 @@ impl Fleet {
             }
             other => panic!("{other:?}"),
         };
+        machine.maybe_hash(&caller.token);
+        if is_reachable {
+            machine.runner.on_ticket(&caller.token, Token(format!("{}{token}", Token::TICKET_SCHEME)));
+        }
         (reply.status, serde_json::from_slice(&reply.body).unwrap_or_default())
     }
 
@@ -129,7 +152,8 @@ impl Fleet {
     }
 
     fn grants(&self, token: &str) -> Option<Grants> {
-        self.needs_tokens.then(|| Grants { services: Names::only(token), nodes: Names::default() })
+        let user = token.strip_prefix(Token::TICKET_SCHEME).unwrap_or(token);
+        self.needs_tokens.then(|| Grants { services: Names::only(user), nodes: Names::default() })
     }
 
     fn run(&mut self, seconds: u64) {
@@ -157,14 +181,14 @@ impl Fleet {
                 machine.runner.on_heartbeat(self.now, id, result);
             }
             Work::Publish { id, token, publication, .. } => {
-                self.cluster.author.grants = self.grants(&token.0);
-                let response = self.apply(Command::Publish { agent: machine.agent.clone(), publication });
-                let result = match response {
-                    Ok(_) => PublicationResult::Stored,
-                    Err(Refusal::Condition(_)) => PublicationResult::Outdated,
-                    Err(Refusal::Denied(_)) => PublicationResult::Denied,
-                    Err(_) => PublicationResult::Refused,
-                };
+                let mut reply = Reply::text(0, "");
+                if self.publication_status.is_none_or(|(_, executes)| executes) {
+                    self.cluster.author.grants = self.grants(&token.0);
+                    let command = Command::Publish { agent: machine.agent.clone(), publication };
+                    reply = relayed::published(&self.apply(command));
+                }
+                let status = self.publication_status.map_or(reply.status, |(status, _)| status);
+                let result = relayed::publication_result(status, &reply.body);
                 machine.runner.on_publication(self.now, id, result);
             }
             Work::Probe(run, _) => {
@@ -531,6 +555,97 @@ fn a_token_that_cannot_be_verified_neither_runs_checks_nor_touches_other_registr
     fleet.run(9);
     assert_eq!(fleet.cluster.get("catalog/services"), json!({"db": [], "web": []}));
     assert_eq!((fleet.a().probes, fleet.listed("vault").len()), (1, 0));
+}
+
+#[test]
+fn a_restarted_agent_recognizes_tokens_without_a_member_and_keeps_their_tickets() {
+    let mut fleet = Fleet::new();
+    fleet.needs_tokens = true;
+    for name in ["web", "db"] {
+        fleet.call_at("::a", name, "PUT agent/service/register", json!({"Name": name, "Check": ttl()}));
+    }
+    fleet.run(3);
+    let members = std::mem::take(&mut fleet.members);
+    for _ in 0..2 {
+        fleet.restart();
+        assert_eq!(fleet.call_at("::a", "stranger", "PUT agent/check/fail/service:web", Value::Null).0, 500);
+        assert_eq!([fleet.listed("stranger"), fleet.listed("web")], [vec![], vec!["web"]]);
+        fleet.put("agent/check/pass/service:web", Value::Null);
+        fleet.put("agent/service/register", json!({"Name": "web", "Port": 2}));
+    }
+    assert_eq!(fleet.listed("db"), ["db"]);
+
+    fleet.restart();
+    fleet.members = members;
+    fleet.run(5);
+    assert_eq!(fleet.cluster.column("catalog/service/web", "/ServicePort"), json!([2]));
+}
+
+#[test]
+fn a_registration_whose_token_no_member_has_seen_waits_for_that_token_after_a_restart() {
+    let mut fleet = Fleet::new();
+    fleet.needs_tokens = true;
+    fleet.run(3);
+    let members = std::mem::take(&mut fleet.members);
+    fleet.put("agent/service/register", json!({"Name": "web", "Check": tcp()}));
+    fleet.call_at("::a", "stranger", "PUT agent/service/register", json!({"Name": "db"}));
+    fleet.restart();
+    fleet.members = members;
+    fleet.run(300);
+    assert!(!fleet.was_named && fleet.a().probes == 0 && fleet.a().runner.contact().has_node);
+
+    assert_eq!(fleet.listed("web"), ["web"]);
+    fleet.run(3);
+    assert_eq!(fleet.named(), ["::a"]);
+    for (token, expected) in [("web", 403), ("db", 200)] {
+        assert_eq!(fleet.call_at("::a", token, "PUT agent/service/deregister/db", Value::Null).0, expected);
+    }
+}
+
+#[test]
+fn guesses_without_a_member_are_slow_and_a_right_one_is_no_faster() {
+    let mut fleet = Fleet::with_web(ttl());
+    let now = fleet.now;
+    let mut wait = |token: String| Some(fleet.a().runner.turn_of(now, &Token(token))?.since(now).as_millis());
+    assert_eq!(
+        ["web", "web", "a", "a", "b", "web"].map(|it| wait(it.into())),
+        [0, 0, 0, 200, 200, 400].map(Some)
+    );
+    assert_eq!((0..1_000).filter_map(|guess| wait(guess.to_string())).count(), 49);
+    assert_eq!(wait("web".into()), None);
+}
+
+#[test]
+fn an_overloaded_member_costs_no_service_and_delays_no_result() {
+    for status in [429, 500] {
+        let mut fleet = Fleet::with_web(tcp());
+        fleet.publication_status = Some((status, false));
+        fleet.put("agent/service/register", json!({"Name": "web", "Port": 2}));
+        fleet.run(120);
+        assert_eq!((fleet.sessions(), fleet.named().len()), (1, 1), "{status}");
+
+        fleet.a().health = Some(Status::Critical);
+        fleet.run(12);
+        assert!(fleet.named().is_empty());
+        fleet.publication_status = None;
+        fleet.run(3);
+        assert_eq!(fleet.cluster.column("catalog/service/web", "/ServicePort"), json!([2]));
+    }
+}
+
+#[test]
+fn a_registration_is_verified_although_the_response_to_its_publication_was_lost() {
+    let mut fleet = Fleet::new();
+    fleet.needs_tokens = true;
+    fleet.run(3);
+    let members = std::mem::take(&mut fleet.members);
+    fleet.put("agent/service/register", json!({"Name": "web", "Check": tcp()}));
+    fleet.members = members;
+    fleet.publication_status = Some((500, true));
+    fleet.run(5);
+    fleet.publication_status = None;
+    fleet.run(5);
+    assert_eq!(fleet.named(), ["::a"]);
 }
 
 #[test]

@@ -36,6 +36,29 @@ fn bad_requests_get_a_status_and_a_reason() {
 }
 
 #[test]
+fn a_field_that_would_change_an_answer_is_refused_unless_it_is_empty() {
+    let check = |name: &str, value: Value| {
+        let check = json!({"TCP": ":80", "Interval": "1s", "FailuresBeforeCritical": 3, name: value});
+        json!({"Check": check})
+    };
+    for (mut body, expected) in [
+        (json!({"Ports": [{"Name": "http", "Port": 80, "Default": true}]}), 400),
+        (json!({"SocketPath": "/run/web"}), 400),
+        (json!({"Locality": {"Region": "a"}}), 400),
+        (json!({"Ports": [], "SocketPath": "", "Locality": null}), 200),
+        (check("FailuresBeforeWarning", json!(1)), 400),
+        (check("FailuresBeforeWarning", json!(3)), 200),
+        (check("OutputMaxSize", json!(10)), 400),
+        (check("Namespace", json!("other")), 400),
+        (check("Definition", json!({"HTTP": "http://a"})), 400),
+        (check("Definition", json!({"HTTP": "", "Interval": "0s"})), 200),
+    ] {
+        body["Name"] = "web".into();
+        assert_eq!(Member::new().call("PUT agent/service/register", body.clone()).0, expected, "{body}");
+    }
+}
+
+#[test]
 fn a_large_value_is_refused_with_the_words_that_clients_match() {
     let set = json!([{"KV": {"Verb": "set", "Key": "k", "Value": "eHh4".repeat(200_000)}}]);
     let (status, why) = Member::new().call("PUT txn", set);

@@ -1,5 +1,6 @@
 //! DNS over UDP and TCP. Answers come from this member's state, so they need no quorum. It never recurses.
 
+use super::datagrams::{BUFFER_BYTES, Bound, Datagrams};
 use crate::handle::Handle;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::EdnsOption;
@@ -7,14 +8,15 @@ use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_consul::Refusal;
-use synod_consul::dns::{DOMAIN, Lookup, Srv, Target, lookup};
+use synod_consul::dns::{DOMAIN, Lookup, Records, Srv, lookup};
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::Stream;
@@ -22,15 +24,14 @@ use synod_service::member::groups::GroupRejection;
 use synod_service::member::sharing::{Host, has_room};
 use synod_service::member::{Caller, ConnectionId, Rejection, Request, Response, consul};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 /// Maximum size of a query, in bytes. Such packets are not fragmented.
 pub(crate) const PACKET_BYTES_MAX: u16 = 1_232;
 /// Maximum size of an answer over UDP, in bytes, if the client accepts that much. The system sends no more.
 const DATAGRAM_BYTES_MAX: u16 = if cfg!(target_vendor = "apple") { 9_216 } else { 65_507 };
-/// Maximum number of instances in an answer. No message has room for more.
-const TARGETS_MAX: usize = 4_096;
+/// Minimum size of a record in an answer, in bytes.
+const RECORD_BYTES_MIN: u16 = 16;
 /// Time for one query and its answer over TCP. The connection is closed then.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of queries over UDP that wait for the member. Those beyond their sender's share are
@@ -71,31 +72,34 @@ impl Drop for Waiting {
 }
 
 /// Answers packets, for ever.
-pub(crate) async fn serve_udp(handle: Handle, socket: UdpSocket) {
-    let socket = Rc::new(socket);
+pub(crate) async fn serve_udp(handle: Handle, socket: Bound) {
+    let socket = Rc::new(Datagrams::new(socket));
     let senders = Rc::default();
     let hasher = RandomState::new();
-    let mut packet = [0; PACKET_BYTES_MAX as usize];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
-        let Some(waiting) = Waiting::begin(&senders, client) else { continue };
-        let caller = Caller {
-            // Each address takes turns like a connection. The ids of real ones are small.
-            connection: ConnectionId(hasher.hash_one(client.ip()) | (1 << 63)),
-            address: Some(client),
-            needs_authentication: handle.config().needs_authentication(Some(client)),
-            deadline: Some(clock::now() + UDP_TIMEOUT),
-            ..Caller::default()
-        };
-        let handle = handle.clone();
-        let socket = Rc::clone(&socket);
-        spawn_connection(async move {
-            if let Some(response) = respond(&handle, &caller, &packet[..length], true).await {
-                // Ignore send errors: the client retries.
-                let _ = socket.send_to(&response, client).await;
-            }
-            drop(waiting);
-        });
+        let Ok((route, packets)) = socket.receive(&mut buffer).await else { continue };
+        let client = route.client;
+        for packet in packets.filter(|packet| packet.len() <= PACKET_BYTES_MAX.into()) {
+            let Some(waiting) = Waiting::begin(&senders, client) else { continue };
+            let caller = Caller {
+                // Each address takes turns like a connection. The ids of real ones are small.
+                connection: ConnectionId(hasher.hash_one(client.ip()) | (1 << 63)),
+                address: Some(client),
+                needs_authentication: handle.config().needs_authentication(Some(client)),
+                deadline: Some(clock::now() + UDP_TIMEOUT),
+                ..Caller::default()
+            };
+            let packet = packet.to_vec();
+            let handle = handle.clone();
+            let socket = Rc::clone(&socket);
+            spawn_connection(async move {
+                if let Some(response) = respond(&handle, &caller, &packet, true).await {
+                    socket.answer(route, &response).await;
+                }
+                drop(waiting);
+            });
+        }
     }
 }
 
@@ -132,16 +136,17 @@ pub(super) async fn respond(
     if request.edns.is_some() {
         response.edns.insert(Edns::new()).set_max_payload(PACKET_BYTES_MAX);
     }
+    let bytes_max = if is_udp { request.max_payload().min(DATAGRAM_BYTES_MAX) } else { u16::MAX };
     response.metadata.response_code = match &request.queries[..] {
         _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         _ if request.version() > 0 => ResponseCode::BADVERS,
-        [query] => resolve(handle, caller, query, &mut response).await,
+        [query] => resolve(handle, caller, query, bytes_max, &mut response).await,
         _ => ResponseCode::FormErr,
     };
     // The encoder omits the records that do not fit, and sets the flag for truncation.
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);
-    encoder.set_max_size(if is_udp { request.max_payload().min(DATAGRAM_BYTES_MAX) } else { u16::MAX });
+    encoder.set_max_size(bytes_max);
     response.emit(&mut encoder).ok()?;
     encoder.trim();
     Some(bytes)
@@ -159,48 +164,55 @@ pub(crate) fn decode(packet: &[u8]) -> Option<Message> {
     (message.metadata.message_type == MessageType::Query).then_some(message)
 }
 
-async fn resolve(handle: &Handle, caller: &Caller, query: &Query, response: &mut Message) -> ResponseCode {
+async fn resolve(
+    handle: &Handle,
+    caller: &Caller,
+    query: &Query,
+    bytes_max: u16,
+    response: &mut Message,
+) -> ResponseCode {
     let name = query.name.to_lowercase();
     let datacenter = &handle.config().consul_datacenter;
     let labels: Vec<&str> = name.iter().map(|label| str::from_utf8(label).unwrap_or("\0")).collect();
     let meaning = lookup(&labels, datacenter);
     let is_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
-    let mut found = match &meaning {
+    let found = match &meaning {
         _ if is_transfer || query.query_class != DNSClass::IN => return ResponseCode::Refused,
         Lookup::Foreign => return ResponseCode::Refused,
-        Lookup::Unknown | Lookup::Parent => Vec::new(),
-        Lookup::Address(at) => vec![Target { name: String::new(), address: Some(*at), service: None }],
+        Lookup::Unknown | Lookup::Parent => Arc::default(),
+        Lookup::Address(at) => Arc::new(Records::of_address(*at)),
         Lookup::Catalog(query, tag) => {
             let request = consul::Request::Dns { query: query.clone(), tag: tag.clone() };
-            match find_targets(handle, caller, request, response).await {
+            match find_records(handle, caller, request, response).await {
                 Ok(found) => found,
                 Err(code) => return code,
             }
         }
     };
-    // Many clients use the first record.
-    let order = RandomState::new();
-    found.sort_by_cached_key(|target| order.hash_one((&target.name, target.service)));
-    found.truncate(TARGETS_MAX);
-    add_records(query, &found, response);
+    // So many records never fit, so a sample always has the flag for truncation.
+    add_records(query, &found, (bytes_max / RECORD_BYTES_MIN).into(), response);
     if labels == [DOMAIN] && query.query_type == RecordType::SOA {
         response.answers.extend(authority());
     } else if response.answers.is_empty() {
         response.authorities.extend(authority());
     }
     response.metadata.authoritative = true;
-    if found.is_empty() && meaning != Lookup::Parent { ResponseCode::NXDomain } else { ResponseCode::NoError }
+    if found.targets.is_empty() && meaning != Lookup::Parent {
+        ResponseCode::NXDomain
+    } else {
+        ResponseCode::NoError
+    }
 }
 
-async fn find_targets(
+async fn find_records(
     handle: &Handle,
     caller: &Caller,
     request: consul::Request,
     response: &mut Message,
-) -> Result<Vec<Target>, ResponseCode> {
+) -> Result<Arc<Records>, ResponseCode> {
     match handle.call(caller.clone(), Request::Consul(request)).await {
-        Ok(Response::Consul(consul::Response::Targets(Ok(found)))) => Ok(found),
-        Ok(Response::Consul(consul::Response::Targets(Err(Refusal::TooMuch(limit))))) => {
+        Ok(Response::Consul(consul::Response::Records(Ok(found)))) => Ok(found),
+        Ok(Response::Consul(consul::Response::Records(Err(Refusal::TooMuch(limit))))) => {
             let why = "Consul's DNS: a service has too many or too large records";
             handle.clients().calls.limits.count(limit.name(), why);
             Err(ResponseCode::ServFail)
@@ -224,12 +236,12 @@ fn explain(response: &mut Message, text: &str) {
     }
 }
 
-fn add_records(query: &Query, found: &[Target], response: &mut Message) {
+/// Adds up to `count` random records of each type.
+fn add_records(query: &Query, found: &Records, count: usize, response: &mut Message) {
     let answer = |data| Record::from_rdata(query.name.clone(), 0, data);
     if query.query_type == RecordType::SRV {
-        let mut services = BTreeSet::new();
         let mut hosts = BTreeSet::new();
-        for target in found.iter().filter(|target| services.insert((&target.name, target.service))) {
+        for target in shuffled(&found.targets).take(count) {
             let (Some(Srv { port, weight }), Some(name)) = (target.service, absolute(&target.name)) else {
                 continue;
             };
@@ -237,17 +249,29 @@ fn add_records(query: &Query, found: &[Target], response: &mut Message) {
             let address = target.address.filter(|_| hosts.insert(&target.name));
             response.additionals.extend(address.map(|address| Record::from_rdata(name, 0, address.into())));
         }
-    } else if found.iter().all(|target| target.address.is_none()) {
+    } else if found.ipv4.is_empty() && found.ipv6.is_empty() {
         // A name with an alias can have no other record.
-        let alias = found.iter().find_map(|target| absolute(&target.name));
+        let alias = shuffled(&found.targets).find_map(|target| absolute(&target.name));
         response.answers.extend(alias.map(|alias| answer(RData::CNAME(CNAME(alias)))));
     } else {
-        let mut seen = BTreeSet::<IpAddr>::new();
-        let addresses =
-            found.iter().filter_map(|target| target.address).filter(|address| seen.insert(*address));
-        let is_wanted = |data: &RData| [data.record_type(), RecordType::ANY].contains(&query.query_type);
-        response.answers.extend(addresses.map(RData::from).filter(is_wanted).map(answer));
+        for (kind, addresses) in [(RecordType::A, &found.ipv4), (RecordType::AAAA, &found.ipv6)] {
+            if [kind, RecordType::ANY].contains(&query.query_type) {
+                response.answers.extend(shuffled(addresses).take(count).map(|it| answer(RData::from(*it))));
+            }
+        }
     }
+}
+
+/// Returns the elements in a random order, because many clients use the first record. This is the shuffle of
+/// Fisher and Yates, with a map of the moved positions instead of a copy.
+fn shuffled<T>(all: &[T]) -> impl Iterator<Item = &T> {
+    let random = RandomState::new();
+    let mut moved = BTreeMap::new();
+    (0..all.len()).map(move |first| {
+        let drawn = first + random.hash_one(first) as usize % (all.len() - first);
+        let replacement = moved.get(&first).copied().unwrap_or(first);
+        &all[moved.insert(drawn, replacement).unwrap_or(drawn)]
+    })
 }
 
 /// Returns the record that tells resolvers not to cache a negative answer.

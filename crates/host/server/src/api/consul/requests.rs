@@ -1,7 +1,7 @@
 //! HTTP requests: bodies, tokens and headers.
 
+use super::dns;
 use super::encoding::{render, render_shared};
-use super::{dns, rejections};
 use crate::config::Config;
 use crate::handle::{Call, Handle};
 use crate::net::grpc::SEQUENCER;
@@ -14,8 +14,8 @@ use synod_auth::{Password, Proof};
 use synod_consul::agent::Token;
 use synod_consul::api::{DnsPacket, relayed};
 use synod_consul::api::{ENDPOINTS, Endpoint, Operation, Rendering, Reply, Request, Site};
-use synod_service::member::consul::{self, Freshness, Response};
-use synod_service::member::{self, Output, Policy};
+use synod_service::member::consul::{self, Freshness, Response, rejections};
+use synod_service::member::{self, Output, Policy, Rejection};
 
 /// Maximum size of the filters that are parsed before the login is checked, in bytes.
 const UNCHECKED_BYTES_MAX: usize = 4 << 10;
@@ -48,6 +48,7 @@ struct Submitted {
     call: Call,
     rendering: Rendering,
     is_write: bool,
+    is_publication: bool,
     _upload: Upload,
     site: Site,
     /// The remote agent that has sent a DNS query.
@@ -86,10 +87,9 @@ async fn submit(
             relayed::parse_header(head.headers.get(relayed::HEADER).map_or(b"", |it| it.as_bytes()))?;
     }
     let request = Request::new(&site, (rest, query), Default::default(), &random)?;
+    let is_publication = relayed_path == Some(relayed::PUBLISH);
     let mut caller = caller.with(match proof(&head.headers, request.text("token")) {
-        Some(Proof::Token(text))
-            if relayed_path == Some(relayed::PUBLISH) && text.starts_with(Token::TICKET_SCHEME) =>
-        {
+        Some(Proof::Token(text)) if is_publication && text.starts_with(Token::TICKET_SCHEME) => {
             Some(Proof::Ticket(text))
         }
         proof => proof,
@@ -99,7 +99,7 @@ async fn submit(
     let admit = async || {
         let policy = Policy { target: rest.to_owned(), ..Policy::read(route) };
         let admitted = handle.call(caller.clone(), member::Request::Admit(policy)).await;
-        admitted.map(drop).map_err(|rejection| rejections::translate_for(&site, rejection, false))
+        admitted.map(drop).map_err(|rejection| translate(&site, rejection, false))
     };
 
     if (upload.is_large() || query.len() > UNCHECKED_BYTES_MAX)
@@ -130,6 +130,7 @@ async fn submit(
         call: handle.open(caller, member::Request::Consul(request)),
         rendering,
         is_write,
+        is_publication,
         _upload: upload,
         site,
         resolver,
@@ -140,8 +141,11 @@ impl Submitted {
     async fn finish(self, caller: &Caller) -> http::Response<Content> {
         let result = match self.call.next().await {
             Output::Part(result) | Output::End(Ok(result)) => result.into_consul(),
+            Output::End(Err(rejection)) if self.is_publication => {
+                return response(rejections::translate_for_publication(rejection));
+            }
             Output::End(Err(rejection)) => {
-                return response(rejections::translate_for(&self.site, rejection, self.is_write));
+                return response(translate(&self.site, rejection, self.is_write));
             }
         };
         response(match (result, self.rendering) {
@@ -173,6 +177,13 @@ impl Submitted {
             }
             other => unreachable!("a response fits its operation: {other:?}"),
         })
+    }
+}
+
+fn translate(site: &Site, rejection: Rejection, is_write: bool) -> Reply {
+    match site.agent.is_remote() {
+        true => rejections::translate_for_agent(rejection, is_write),
+        false => rejections::translate(rejection, is_write),
     }
 }
 

@@ -81,7 +81,7 @@ fn an_agent_lends_its_permissions_only_to_dns_and_cannot_be_bypassed() {
     assert!(!is_permitted(local, "app:wrong", "PUT /v1/agent/service/deregister/web", ""));
     assert!(!is_permitted(local, "app:app", "PUT /v1/agent/leave", ""));
     // The agent may not write `web` itself, so it publishes that with the application's token.
-    assert!(is_permitted(member, "root:root", "PUT /v1/agent/force-leave/app", ""));
+    assert!(is_permitted(member, "root:root", "PUT /v1/catalog/deregister", r#"{"Node": "app"}"#));
     let instances = || ask(member, "GET", "/v1/catalog/service/web", &[("x-consul-token", "root:root")], "");
     until("the service returns", || instances().text.contains("ServiceID").then_some(()));
     for node in ["app", "n1"] {
@@ -120,4 +120,23 @@ fn an_agent_stores_no_password_and_publishes_its_services_again_with_tickets() {
     let file = file();
     let ticket = &file[file.find("Ticket ").expect("a ticket")..][.."Ticket ".len() + 48];
     assert_eq!(ask(member, "GET", "/v1/kv/k", &[("authorization", ticket)], "").status, 403);
+}
+
+#[test]
+fn a_restarted_agent_recognizes_a_token_while_no_member_runs() {
+    let (mut cluster, _root) = start();
+    let login = synod_auth::basic_authorization("root", "root");
+    let agent = Agent::start(&cluster, |config| config.authorization = Some(login));
+    until("the agent joins", || dig(&agent.ports, "app.node.consul.", RecordType::A).1.pop());
+    let web = r#"{"Name": "web", "Check": {"TTL": "1h"}}"#;
+    assert!(is_permitted(address(&agent.ports), "root:root", "PUT /v1/agent/service/register", web));
+
+    let agent = agent.begin_restart(Stop::Restart, || cluster.down(0));
+    let status = |token| {
+        let headers = [("x-consul-token", token)];
+        let path = "/v1/agent/check/pass/service:web";
+        until("the agent", || crate::client::exchange(address(&agent.ports), "PUT", path, &headers, ""))
+            .status
+    };
+    assert_eq!(["root:wrong", "root:root"].map(status), [500, 200]);
 }

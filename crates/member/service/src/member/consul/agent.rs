@@ -1,15 +1,17 @@
-//! The member as Consul's agent: the host of its [`Runner`], and requests about itself.
+//! The member as Consul's agent: the host of its [`Runner`], and requests about agents.
 
 use super::heartbeat::Exchange;
-use super::{Config, Response, respond};
-use crate::member::{self, Call, Context, Effect, EffectTicket, Job, Needs, Notice, Policy, Rejection};
+use super::retry::Retry;
+use super::{Config, Response, fetch_state, respond};
+use crate::member::{self, AuditResult, Call, Context, Effect, EffectTicket, Growth, Job, Needs, Notice};
+use crate::member::{Policy, Rejection};
 use std::collections::BTreeMap;
 use std::mem;
-use std::task::Poll;
-use synod_auth::Route;
+use std::task::{Poll, ready};
+use synod_auth::{Auth, Route};
 use synod_consul::agent::{HeartbeatResult, MessageId, ProbeResult, RunId, Runner, Timing, Work};
 use synod_consul::api::Cluster;
-use synod_consul::{Agent, Refusal};
+use synod_consul::{Agent, Author, Command, Refusal};
 
 /// The job that keeps the member in the catalog, and runs the checks of its node.
 pub(super) struct OwnAgent {
@@ -89,6 +91,7 @@ impl OwnAgent {
         };
         self.runner.on_heartbeat(cx.now, *id, result);
         self.heartbeat = None;
+        cx.services.consul.incomplete_checks = self.runner.incomplete_checks().map(str::to_owned).collect();
     }
 }
 
@@ -117,11 +120,59 @@ pub(super) struct Leave(pub Route);
 
 impl Call for Leave {
     fn policy(&self, _: &Context<'_>) -> Policy {
-        Policy { needs: Needs::State, growth: member::Growth::None, ..Policy::write(self.0) }
+        Policy { needs: Needs::State, growth: Growth::None, ..Policy::write(self.0) }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
         cx.emit(Effect::Leave);
         respond(Response::Done)
+    }
+}
+
+/// Deletes the node of an agent that is gone.
+pub(super) struct ForceLeave {
+    route: Route,
+    node: String,
+    retry: Retry,
+    is_fresh: bool,
+    /// The deletion, with the revision of the users that have permitted it.
+    proposal: Option<(Command, Option<u64>)>,
+}
+
+impl ForceLeave {
+    pub(super) fn new(route: Route, node: String) -> ForceLeave {
+        ForceLeave { route, node, retry: Retry::default(), is_fresh: false, proposal: None }
+    }
+
+    fn execute(&mut self, cx: &mut Context<'_>) -> Poll<Result<synod_consul::Response, Rejection>> {
+        if !self.is_fresh {
+            ready!(self.retry.barrier(cx))?;
+            self.is_fresh = true;
+        }
+        let (command, users) = match &mut self.proposal {
+            Some(proposal) => proposal,
+            undecided => {
+                let members = member::weak::member_ids(cx.replica);
+                let decided = ready!(fetch_state(cx, |consul| consul.forced_leave(&self.node, &members)))?;
+                let Ok(Some(command)) = decided else { return Poll::Ready(Ok(decided.map(|_| Vec::new()))) };
+                cx.check(Auth::check_admin)?;
+                undecided.insert((command, cx.state().users().checked()))
+            }
+        };
+        self.retry.propose(cx, command, &Author::default(), *users)
+    }
+}
+
+impl Call for ForceLeave {
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy { growth: Growth::None, target: self.node.clone(), ..Policy::write(self.route) }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let result = ready!(self.execute(cx))?;
+        if let Err(refusal) = &result {
+            cx.audit(AuditResult::Failed(refusal.to_string()));
+        }
+        respond(Response::Written(result))
     }
 }

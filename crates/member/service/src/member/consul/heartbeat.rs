@@ -61,6 +61,10 @@ impl Call for AuthorizeCall {
 }
 
 /// One heartbeat in progress. The renewal comes first, so a slow log does not cost an agent its lease.
+///
+/// The leader renews leases also for a member that applies no entries, such as a removed one. Its agent would
+/// stay healthy without learning of new checks. So each heartbeat of a member's own agent includes a barrier,
+/// and after a failure that barrier comes first.
 pub(super) struct Exchange {
     heartbeat: Heartbeat,
     retry: Retry,
@@ -68,20 +72,24 @@ pub(super) struct Exchange {
 }
 
 enum Stage {
+    /// The member's own agent has no inventory, because it has just started or its last heartbeat has failed.
+    Recovering,
     Received,
     Renewing(i64),
     /// Joins, leaves, or corrects records.
     Proposing(Box<Command>),
     /// Checks the address of this member's own agent.
     Advertising,
-    /// A remote agent may come from a member that was ahead of this one.
+    /// The barrier after a renewal. A remote agent may come from a member that was ahead of this one.
     CatchingUp,
     Responding,
 }
 
 impl Exchange {
     pub(super) fn new(heartbeat: Heartbeat) -> Exchange {
-        Exchange { heartbeat, retry: Retry::default(), stage: Stage::Received }
+        let is_recovering = !heartbeat.agent.is_remote() && heartbeat.seen == Index::default();
+        let stage = if is_recovering { Stage::Recovering } else { Stage::Received };
+        Exchange { heartbeat, retry: Retry::default(), stage }
     }
 
     pub(super) fn poll(
@@ -102,6 +110,10 @@ impl Exchange {
 
         loop {
             self.stage = match &self.stage {
+                Stage::Recovering => {
+                    ready!(self.retry.barrier(cx))?;
+                    Stage::Received
+                }
                 Stage::Received if *is_leaving => propose(Command::Leave { agent: agent.clone() }),
                 Stage::Received => match ready!(fetch_state(cx, |consul| consul.lease_of(agent)))? {
                     Some(lease) => Stage::Renewing(lease),
@@ -109,7 +121,7 @@ impl Exchange {
                 },
                 Stage::Renewing(lease) => match ready!(self.retry.renew(cx, *lease))? {
                     true if agent.is_remote() => report_or(Stage::CatchingUp),
-                    true => Stage::Advertising,
+                    true => Stage::CatchingUp,
                     false => join(),
                 },
                 Stage::Proposing(command) => {
@@ -126,7 +138,7 @@ impl Exchange {
                 }
                 Stage::CatchingUp => {
                     ready!(self.retry.barrier(cx))?;
-                    Stage::Responding
+                    if agent.is_remote() { Stage::Responding } else { Stage::Advertising }
                 }
                 Stage::Responding => {
                     let index = |cx: &mut Context<'_>| read_state(cx, |it| it.inventory_index(&agent.node));

@@ -3,9 +3,11 @@
 //! [`synod_consul`] has the data model, the permissions, and the translation of HTTP requests.
 
 mod agent;
+mod dns;
 mod heartbeat;
 mod lists;
 mod reads;
+pub mod rejections;
 mod retry;
 pub(super) mod tickets;
 mod writes;
@@ -23,7 +25,7 @@ use std::time::Duration;
 use synod_auth::Route;
 use synod_consul::agent::{Acknowledgement, Token};
 use synod_consul::api::{Cluster, Operation, Readable, is_large};
-use synod_consul::dns::Target;
+use synod_consul::dns::Records;
 use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Permissions, Query, Refusal, Waiters};
 use synod_protocols::Time;
 use synod_replica::model::ModelError;
@@ -128,8 +130,8 @@ pub enum Response {
     Permissions(Permissions, Option<Token>),
     /// The member's view of its cluster.
     Cluster(Cluster),
-    /// The healthy instances that a name has.
-    Targets(Result<Vec<Target>, Refusal>),
+    /// The DNS records of a name.
+    Records(Result<Arc<Records>, Refusal>),
     /// There is nothing more to return.
     Done,
     /// The user for DNS may not read the catalog.
@@ -180,12 +182,15 @@ pub struct Consul {
     /// Number of each holder's open queries that have blocked.
     blocked: BTreeMap<Holder, u64>,
     lists: lists::Lists,
+    names: dns::Cache,
     leader_lost_at: Option<Time>,
     /// The job of the member's own agent.
     agent: Option<TaskId>,
     /// True if a client has changed checks since that job last ran.
     has_new_checks: bool,
     probes_finished: u64,
+    /// Ids of that agent's checks whose credentials a restore has not brought back.
+    pub(super) incomplete_checks: Vec<String>,
 }
 
 /// A client, or one host of a user.
@@ -199,10 +204,12 @@ impl Consul {
             waiters: Waiters::default(),
             blocked: BTreeMap::new(),
             lists: lists::Lists::default(),
+            names: dns::Cache::default(),
             leader_lost_at: None,
             agent: agent.map(|agent| tasks.spawn(agent::OwnAgent::new(agent, &config.consul))),
             has_new_checks: false,
             probes_finished: 0,
+            incomplete_checks: Vec::new(),
         }
     }
 
@@ -219,11 +226,12 @@ impl Consul {
 
 pub(super) fn call_for(request: Request) -> Box<dyn Call> {
     match request {
-        Request::Dns { query, tag } => Box::new(reads::Lookup::new(query, tag)),
+        Request::Dns { query, tag } => Box::new(dns::Lookup::new(query, tag)),
         Request::Http { route, target, operation } => match operation {
             Operation::Read(read) => Box::new(reads::ReadCall::new(route, target, read)),
             Operation::Write(write) => Box::new(writes::WriteCall::new(route, target, write)),
             Operation::Renew(session) => Box::new(writes::RenewCall::new(route, target, session)),
+            Operation::ForceLeave(node) => Box::new(agent::ForceLeave::new(route, node)),
             Operation::Heartbeat(sent) => {
                 Box::new(heartbeat::HeartbeatCall { route, exchange: heartbeat::Exchange::new(sent) })
             }

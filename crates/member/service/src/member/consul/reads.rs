@@ -1,4 +1,4 @@
-//! Reads, blocking queries and DNS lookups. [`synod_consul::blocking`] explains why no change is missed.
+//! Reads and blocking queries. [`synod_consul::blocking`] explains why no change is missed.
 //!
 //! After one barrier, every later state is a linearizable result. But "nothing has changed" from a member
 //! that is cut off would mislead the holder of a lock, so that result needs another barrier.
@@ -7,12 +7,12 @@ use super::lists::{self, Wanted};
 use super::retry::Retry;
 use super::{Freshness, Holder, Response, SharedAnswer, read_state, respond};
 use crate::member::sharing::{STREAM_PART_BYTES, has_room};
-use crate::member::{self, Call, CatchUp, Check, Client, Context, Policy, Rejection};
+use crate::member::{self, Call, Client, Context, Policy, Rejection};
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use synod_auth::{Access, Auth, AuthError, Route};
+use synod_auth::{Auth, AuthError, Route};
 use synod_consul::api::Read;
-use synod_consul::{Index, Listing, Query, WaiterId, dns};
+use synod_consul::{Index, Listing, Query, WaiterId};
 use synod_protocols::Time;
 
 pub(super) struct ReadCall {
@@ -135,49 +135,8 @@ impl Call for ReadCall {
     }
 }
 
-pub(super) struct Lookup {
-    query: Query,
-    tag: Option<String>,
-    local: LocalRead,
-}
-
-impl Lookup {
-    pub(super) fn new(query: Query, tag: Option<String>) -> Lookup {
-        Lookup { local: LocalRead::new(&query), query, tag }
-    }
-}
-
-impl Call for Lookup {
-    /// Anybody can send packets with a forged address, so a denial must cause neither a barrier nor an audit
-    /// entry.
-    fn policy(&self, cx: &Context<'_>) -> Policy {
-        let route =
-            if cx.is_locked_out() { Route { access: Access::Open, ..dns::ROUTE } } else { dns::ROUTE };
-        Policy { check: Check::PerMessage, catch_up: CatchUp::Never, ..Policy::read(route) }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
-        let config = &cx.config.consul;
-        // Only the query of a remote agent has a login.
-        let permitted = cx.check(|users, user| self.query.permit(users, user.or(config.dns_user.as_deref())));
-        if permitted.is_err() || cx.is_locked_out() {
-            return respond(Response::DnsDenied);
-        }
-        let answer = ready!(self.local.poll(cx, &self.query, None))?.expect("only blocking queries get none");
-        let items = answer.result.as_ref().map_err(Clone::clone);
-        respond(Response::Targets(
-            items.map(|items| dns::targets(items, self.tag.as_deref(), &config.datacenter)),
-        ))
-    }
-
-    fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.local.leave(cx);
-        Poll::Ready(())
-    }
-}
-
 /// A call's reads of this member's state.
-struct LocalRead {
+pub(super) struct LocalRead {
     listing: Option<Listing>,
     /// Index of the state at the first read after a barrier.
     since: Option<Index>,
@@ -185,13 +144,13 @@ struct LocalRead {
 }
 
 impl LocalRead {
-    fn new(query: &Query) -> LocalRead {
+    pub(super) fn new(query: &Query) -> LocalRead {
         LocalRead { listing: Listing::of(query), since: None, reader: lists::PartReader::default() }
     }
 
     /// Waits for an answer. Returns `None` if the current one is not new to a client that has `seen` an
     /// index.
-    fn poll(
+    pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         query: &Query,
@@ -220,7 +179,7 @@ impl LocalRead {
         Poll::Ready(Ok(answer))
     }
 
-    fn leave(&self, cx: &mut Context<'_>) {
+    pub(super) fn leave(&self, cx: &mut Context<'_>) {
         if let Some(listing) = &self.listing {
             cx.services.consul.lists.leave(listing, cx.task.id);
         }

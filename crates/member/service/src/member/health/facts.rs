@@ -169,7 +169,7 @@ pub(super) struct WorkFacts {
     pub suspension: Option<GroupRejection>,
     /// Number of transactions whose outcome a recovery has lost.
     pub undecided: usize,
-    /// Names of the participants whose credentials a restore has not brought back.
+    /// The participants, and the checks of this member, whose credentials a restore has not brought back.
     pub lacking_credentials: Vec<String>,
 }
 
@@ -313,7 +313,7 @@ impl Collector {
             suspension: suspension(cx),
             undecided: keyspaces.recovery().undecided().count()
                 + keyspaces.recovery().undecided_orphans().count(),
-            lacking_credentials: registration::incomplete(cx.state().registry()),
+            lacking_credentials: lacking_credentials(cx),
             lacks_users: cx.services.groups.lacks_users(cx.state()),
         }
     }
@@ -328,4 +328,13 @@ fn clock(cx: &Context<'_>) -> ClockFacts {
     let correction_us = sample.reading.wall_us as i64 - clock.time(sample.asked).as_micros() as i64;
     let ahead_us = if is_wrong { correction_us } else { clock.difference_us() };
     ClockFacts { time: cx.wall_time(), is_wrong, ahead_us, error_us_max }
+}
+
+fn lacking_credentials(cx: &Context<'_>) -> Vec<String> {
+    /// Maximum number of checks that a finding names. The others follow when these are registered again.
+    const CHECKS_MAX: usize = 16;
+    let checks = cx.services.consul.incomplete_checks.iter().take(CHECKS_MAX);
+    let mut names = registration::incomplete(cx.state().registry());
+    names.extend(checks.map(|id| format!("Consul's check {id:?}")));
+    names
 }

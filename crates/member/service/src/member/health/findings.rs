@@ -255,8 +255,9 @@ kinds! {
     CREDENTIALS_MISSING {
         code: "credentials-missing",
         severity: Warning,
-        title: "Participants need their credentials again",
-        remedy: "Backups do not have them. Run `synod participant add` for each, with its old name.",
+        title: "Participants or health checks need their credentials again",
+        remedy: "Backups do not have them. Run `synod participant add` for each participant, with its old \
+            name, and register each check again at its member.",
     }
     TRANSACTION_DAMAGED {
         code: "transaction-damaged",

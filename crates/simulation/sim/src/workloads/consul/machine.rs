@@ -12,12 +12,13 @@ use synod_consul::agent::{
     AgentFile, Failure, HeartbeatResult, MessageId, ProbeResult, PublicationResult, Relay, RelayKind, Runner,
     Standing, Start, Timing, Token, Work,
 };
-use synod_consul::api::{Blocking, Operation, Read, Write};
+use synod_consul::api::{Blocking, Operation, Read, Write, relayed};
 use synod_consul::{
-    Agent, CatalogVerb, Check, Command, Content, Index, Key, Op, Permissions, Polling, Probe, Query, Refusal,
-    Role, Service, Status, Verb,
+    Agent, CatalogVerb, Check, Command, Content, Index, Key, Op, Permissions, Polling, Probe, Query, Role,
+    Service, Status, Verb,
 };
 use synod_protocols::{Rng, Time};
+use synod_service::member::consul::rejections;
 use synod_service::member::{Response, TaskId, consul};
 
 /// Name and id of the application's service, and id of its check.
@@ -305,24 +306,17 @@ impl Machine {
 
     fn on_heartbeat(&mut self, cluster: &mut Cluster<'_>, sent: &Sent, output: &Output) {
         let is_staying = self.process.as_ref().is_some_and(|process| process.exits_at.is_none());
-        let result = match output {
-            Output::End(Ok(Response::Consul(consul::Response::Heartbeat(result)))) => match result {
-                Ok(acknowledgement) => {
-                    if acknowledgement.standing == Standing::Healthy && sent.at > self.voided_at && is_staying
-                    {
-                        let until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
-                        self.promise = Some((self.agent.clone(), until));
-                    }
-                    HeartbeatResult::Acknowledged(acknowledgement.clone())
+        let result = acknowledged(output);
+        match &result {
+            HeartbeatResult::Acknowledged(acknowledgement) => {
+                if acknowledgement.standing == Standing::Healthy && sent.at > self.voided_at && is_staying {
+                    let until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
+                    self.promise = Some((self.agent.clone(), until));
                 }
-                Err(Refusal::UsersChanged) => HeartbeatResult::Failed,
-                Err(_) => {
-                    cluster.run.reach(AGENT_REFUSED);
-                    HeartbeatResult::Refused
-                }
-            },
-            _ => HeartbeatResult::Failed,
-        };
+            }
+            HeartbeatResult::Refused => cluster.run.reach(AGENT_REFUSED),
+            HeartbeatResult::Failed => {}
+        }
 
         let runner = &mut self.process.as_mut().expect("it runs").runner;
         let before = runner.contact();
@@ -361,11 +355,11 @@ impl Machine {
         if is_offline {
             cluster.run.reach(REGISTERED_OFFLINE);
         }
-        // The agent forgets any other token at a restart, and then refuses changes until it reaches a member.
-        let token = Token(format!("{}root", Token::TICKET_SCHEME));
-        let caller = process.runner.caller(token, (!is_offline).then(Permissions::default));
+        let caller = process.runner.caller(Token("root".into()), (!is_offline).then(Permissions::default));
         let caller = caller.expect("it has a token");
+        maybe_hash(&mut process.runner, &caller.token);
         let executed = process.runner.execute(Time(cluster.run.now), &caller, Command::Txn { ops });
+        maybe_hash(&mut process.runner, &caller.token);
         cluster
             .require("agents", executed.map(drop).map_err(|why| format!("a registration has failed: {why}")));
     }
@@ -426,14 +420,32 @@ impl Machine {
     }
 }
 
+/// Takes the end of a heartbeat through the member's response, as `synod agent` does.
+fn acknowledged(output: &Output) -> HeartbeatResult {
+    let reply = match output {
+        Output::End(Ok(Response::Consul(consul::Response::Heartbeat(result)))) => {
+            relayed::acknowledgement(result)
+        }
+        Output::End(Err(why)) => rejections::translate(why.clone(), false),
+        _ => return HeartbeatResult::Failed,
+    };
+    relayed::heartbeat_result(reply.status, reply.body)
+}
+
+/// Same as [`acknowledged`], for a publication.
 fn published(output: &Output) -> PublicationResult {
-    match output {
-        Output::End(Ok(Response::Consul(consul::Response::Written(result)))) => match result {
-            Ok(_) => PublicationResult::Stored,
-            Err(Refusal::Condition(_)) => PublicationResult::Outdated,
-            Err(_) => PublicationResult::Refused,
-        },
-        _ => PublicationResult::Failed,
+    let reply = match output {
+        Output::End(Ok(Response::Consul(consul::Response::Written(result)))) => relayed::published(result),
+        Output::End(Err(why)) => rejections::translate_for_publication(why.clone()),
+        _ => return PublicationResult::Failed,
+    };
+    relayed::publication_result(reply.status, &reply.body)
+}
+
+/// Gives the agent the hash of a token. Here it need not be slow, nor hide the token.
+fn maybe_hash(runner: &mut Runner, token: &Token) {
+    if let Some(salt) = runner.salt_for(token) {
+        runner.on_hash(token, format!("{} {}", salt.0, token.0));
     }
 }
 

@@ -1,13 +1,13 @@
 //! The member's rejections, with the statuses and texts that Consul's clients expect.
 
+use crate::member::groups::GroupRejection;
+use crate::member::{Limit, Rejection, SpaceLimit};
 use synod_auth::AuthError;
-use synod_consul::api::{Reply, Site, relayed};
+use synod_consul::api::{Reply, relayed};
 use synod_replica::ClientError;
-use synod_service::member::Limit;
-use synod_service::member::groups::GroupRejection;
-use synod_service::member::{Rejection, SpaceLimit};
 
-pub(super) fn translate(rejection: Rejection, is_write: bool) -> Reply {
+/// Returns the response to a client of the member.
+pub fn translate(rejection: Rejection, is_write: bool) -> Reply {
     match rejection {
         _ if is_write && rejection.is_outcome_unknown() => {
             let why =
@@ -38,16 +38,24 @@ pub(super) fn translate(rejection: Rejection, is_write: bool) -> Reply {
 }
 
 /// Same as [`translate`], but tells a remote agent if it should try another member.
-pub(super) fn translate_for(site: &Site, rejection: Rejection, is_write: bool) -> Reply {
+pub fn translate_for_agent(rejection: Rejection, is_write: bool) -> Reply {
     let may_have_written = is_write && rejection.is_outcome_unknown();
     let mut reply = translate(rejection, is_write);
-    if site.agent.is_remote() && reply.status == 500 && reply.limit.is_none() && !may_have_written {
+    if reply.status == 500 && reply.limit.is_none() && !may_have_written {
         reply.status = relayed::UNAVAILABLE;
     }
     reply
 }
 
-pub(super) fn too_many_queries() -> Reply {
+/// Same as [`translate_for_agent`], for a publication. A lack of space lasts, as that of a full catalog does.
+pub fn translate_for_publication(rejection: Rejection) -> Reply {
+    let lacks_space = matches!(rejection, Rejection::NoSpace(_));
+    let reply = translate_for_agent(rejection, true);
+    if lacks_space { Reply { status: relayed::CONFLICT, ..reply } } else { reply }
+}
+
+/// Returns the response for [`Response::TooManyQueries`](super::Response::TooManyQueries).
+pub fn too_many_queries() -> Reply {
     let why = "Too many blocking queries: use another member, or raise client-connections-max";
     Reply::text(429, why).at(Limit::Connections.name())
 }
