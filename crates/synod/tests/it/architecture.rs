@@ -414,7 +414,7 @@ fn commands_print_only_through_the_module_that_escapes_text() {
     let exempt = ["out.rs", "serve/log.rs", "serve/audit_file.rs", "snapshot.rs"];
     sources(&root().join("crates/synod/src"), &mut |path, source| {
         for (number, line) in shipped(source).filter(|_| !exempt.iter().any(|name| path.ends_with(name))) {
-            let line = line.replace("().is_terminal", "");
+            let line = line.replace("().is_terminal()", "");
             let is_direct = ["io::stdout()", "io::stderr()", "std::print", "std::eprint"];
             assert!(!is_direct.iter().any(|it| line.contains(it)), "{}:{}", path.display(), number + 1);
         }
