@@ -28,7 +28,7 @@ fn call(client: &Client, line: &str, body: Value) -> Value {
 fn a_removed_member_that_keeps_running_fails_and_only_then_can_be_forced_to_leave() {
     let leader = cluster(3).at_leader();
     let id = leader.at_next().member as u64 + 1;
-    let status = || call(&leader, &format!("GET /v1/health/node/n{id}"), Value::Null)[0]["Status"].take();
+    let status = || call(&leader, &format!("GET /v1/health/node/n{id}"), Value::Null)[0]["Status"].clone();
     let force = || call(&leader, &format!("PUT /v1/agent/force-leave/n{id}"), Value::Null);
     leader.pass(Duration::from_secs(3));
     force();
@@ -47,7 +47,9 @@ fn dns_reads_a_large_service_again_only_after_it_has_changed() {
     let register = |number: u8, status: &str| {
         let check = json!({"Name": "up", "Status": status});
         let address = format!("10.0.0.{number}");
-        let body = json!({"Node": format!("m{number}"), "Address": address, "Service": {"Service": "web"}, "Check": check});
+        let body = json!({
+            "Node": format!("m{number}"), "Address": address, "Service": {"Service": "web"}, "Check": check,
+        });
         call(&client, "PUT /v1/catalog/register", body);
     };
     let resolve = || match client.resolve(Query::Health("web".into())) {
