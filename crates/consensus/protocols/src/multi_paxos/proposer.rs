@@ -457,7 +457,9 @@ impl MultiPaxos {
 
     /// Returns a ballot above all that were seen; `None` if the rounds are exhausted.
     pub(super) fn next_ballot(&self) -> Option<Ballot> {
-        let round = self.round_seen.max(self.hard.ballot.round) + 1;
+        // After a recovery of the cluster, only the log knows of earlier ballots.
+        let logged = Ballot::from(self.log.last_epoch());
+        let round = self.round_seen.max(self.hard.ballot.round).max(logged.round) + 1;
         (round <= ROUND_MAX).then_some(Ballot { round, id: self.config.id })
     }
 
