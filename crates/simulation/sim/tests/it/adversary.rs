@@ -13,6 +13,7 @@ fn modest_clients_are_served_beside_the_adversary() {
         "stalled reader's connection closed",
         "connection closed for a new one",
         "modest client served during an attack",
+        "large honest client served completely",
     ];
     with_api(Api::Adversary, Span::secs(4), seeds(2, 10), &expected);
 }

@@ -201,6 +201,12 @@ impl Adversary {
         client.call = Some(client.kind.call(MODEST, true).send(cluster, self.member, caller));
     }
 
+    /// Like a modest client, the large one may be refused beside too many rivals. It then tries again.
+    fn act_as_large(&mut self, cluster: &mut Cluster<'_>) {
+        let rivals = self.rivals();
+        self.large.iter_mut().for_each(|large| large.maybe_begin(cluster, rivals));
+    }
+
     fn on_modest_output(&mut self, cluster: &mut Cluster<'_>, index: usize, output: &Output) {
         let rivals = self.rivals();
         let client = &mut self.clients[index];
@@ -265,6 +271,9 @@ impl Workload for Adversary {
     fn on_alarm(&mut self, cluster: &mut Cluster<'_>, _: u32) {
         if cluster.run.now >= cluster.run.script.until.0 {
             self.attacks.drain(..).flatten().for_each(|attack| attack.end(cluster));
+            if self.preparation.is_empty() && self.preparing.is_none() {
+                self.act_as_large(cluster);
+            }
             let connections = self.clients.drain(..).filter_map(|client| client.connection);
             return connections.for_each(|id| cluster.hang_up(self.member, id));
         }
@@ -275,8 +284,9 @@ impl Workload for Adversary {
             // The modest clients log in before the first attack.
             if self.clients.iter().all(|client| client.has_begun) {
                 (0..self.attacks.len()).for_each(|slot| self.attack(cluster, slot));
-                let is_attacked = self.attacks.iter().any(Option::is_some);
-                self.large.iter_mut().filter(|_| is_attacked).for_each(|large| large.maybe_begin(cluster));
+                if self.attacks.iter().any(Option::is_some) {
+                    self.act_as_large(cluster);
+                }
             }
         } else if self.preparing.is_none() && cluster.leader_of(0).is_some() {
             self.prepare(cluster);
@@ -288,10 +298,11 @@ impl Workload for Adversary {
             return self.on_modest_output(cluster, index, &output);
         }
         if let Some(large) = self.large.as_mut().filter(|large| large.owns(call)) {
-            if let Err(what) = large.on_output(cluster, &output)
-                && self.rivals() <= RIVALS_MAX
-            {
+            let Err(what) = large.on_output(cluster, &output) else { return };
+            if large.rivals <= RIVALS_MAX {
                 cluster.violation("fairness", format!("the large client {what}, beside {}", self.describe()));
+            } else if cluster.run.now >= cluster.run.script.until.0 {
+                self.act_as_large(cluster);
             }
             return;
         }
