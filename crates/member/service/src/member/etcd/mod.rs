@@ -67,7 +67,7 @@ pub enum Response {
     Taken(usize),
     /// A response of a watch stream without changes.
     Notice(WatchResponse),
-    /// A response of a watch stream with changes, or its fragments.
+    /// Responses of a watch stream with changes, or their fragments.
     Changes(Vec<WatchResponse>),
 }
 

@@ -8,12 +8,16 @@ use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, AuditResult, Call, Context, Message, Notice, Policy, Rejection, Ticket};
 use bytes::Bytes;
 use std::collections::VecDeque;
+use std::mem;
 use std::task::{Poll, ready};
+use synod_etcd::proto::etcdserverpb::WatchResponse;
 use synod_etcd::service::{WatchStep, WatchStream, decode};
 use synod_etcd::{Refusal, message_len};
 
 /// Number of steps of a stream after which other tasks run.
 const STEPS_MAX: usize = 64;
+/// Size up to which the changes of several watchers are sent together, in bytes.
+const BATCH_BYTES: usize = 64 << 10;
 
 pub(super) struct Watch {
     stream: Stream,
@@ -129,6 +133,8 @@ impl Watchers {
     /// Makes steps until the stream waits, or has sent one batch of changes.
     fn send_responses(&mut self, cx: &mut Context<'_>) -> Result<(), Refusal> {
         let has_room = cx.has_room(STREAM_PART_BYTES);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for _ in 0..STEPS_MAX {
             let step = with_service(cx, |service| self.stream.step(service, has_room))?;
             if self.history != History::Idle && !cx.services.etcd.state.is_reading_history(self.stream.id()) {
@@ -138,16 +144,23 @@ impl Watchers {
                 cx.tasks.defer(cx.task.id);
             }
 
+            if !matches!(step, WatchStep::Changes(_)) {
+                send_changes(cx, mem::take(&mut batch));
+            }
             match step {
                 WatchStep::Notice(response) => cx.send(Response::Notice(response).into()),
                 WatchStep::Refused(refusal) => report(cx, &refusal),
                 WatchStep::CatchUp => _ = cx.barrier(&mut self.barrier),
                 WatchStep::Yield => break,
                 WatchStep::Changes(parts) => {
-                    cx.reserve(parts.iter().map(message_len).sum());
-                    cx.send(Response::Changes(parts).into());
-                    return Ok(());
+                    bytes += parts.iter().map(message_len).sum::<usize>();
+                    batch.extend(parts);
+                    if bytes >= BATCH_BYTES {
+                        break;
+                    }
                 }
+                // The credit for those changes wakes the stream, which then asks again.
+                WatchStep::ReadHistory if bytes > 0 => return Ok(()),
                 WatchStep::ReadHistory => {
                     self.history = History::Reading;
                     self.continue_history(cx);
@@ -165,6 +178,7 @@ impl Watchers {
                 }
             }
         }
+        send_changes(cx, batch);
         cx.tasks.defer(cx.task.id);
         Ok(())
     }
@@ -175,6 +189,14 @@ impl Watchers {
         {
             self.history = History::Found;
         }
+    }
+}
+
+/// Sends the responses of watchers, if there are any.
+fn send_changes(cx: &mut Context<'_>, responses: Vec<WatchResponse>) {
+    if !responses.is_empty() {
+        cx.reserve(responses.iter().map(message_len).sum());
+        cx.send(Response::Changes(responses).into());
     }
 }
 
