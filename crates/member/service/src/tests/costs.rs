@@ -596,7 +596,9 @@ const LOCKS: Model = Model {
     prepare: |client| _ = claim(client, "a"),
     dimensions: &[
         ("other locks", |client, count| repeat(count, |i| _ = claim(client, &format!("k{i}")))),
-        ("waiters for another lock", |client, count| repeat(count, |_| _ = claim(client, "k"))),
+        ("waiters for another lock", |client, count| {
+            repeat(count, |_| _ = http(client, "POST /v1/locks/k/claims", r#"{"queue": true}"#))
+        }),
         ("released claims", |client, count| repeat(count, |_| claim_and_release(client))),
     ],
     reads: &[
