@@ -43,6 +43,11 @@ impl Log {
         })
     }
 
+    /// Counts the time from now on. Nothing must have been recorded yet.
+    pub fn restart_clock(&mut self) {
+        self.started = Instant::now();
+    }
+
     /// Returns the time since the start of the recording.
     pub fn now(&self) -> Nanos {
         Nanos(self.started.elapsed().as_nanos() as u64)

@@ -106,10 +106,15 @@ impl Run<'_> {
         mut cluster: Option<&mut Cluster>,
     ) -> Result<Recording, String> {
         let shared = Shared::new(self.prefix, Log::new(header, Some(&self.files.history))?);
-        let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-        let load = Load::new(self.plan, shared.clone());
         let mut clients: Vec<_> =
             (0..self.plan.clients).map(|at| self.client(at, endpoints, &shared)).collect();
+        // Otherwise the first faults, or all of a short run, could be over before a client sends anything.
+        self.progress.set_message("the clients start");
+        let started = join_all(clients.iter_mut().map(|client| client.warm_up()));
+        self.interrupt.unless(started).await.ok_or(INTERRUPTED)?;
+        shared.log.borrow_mut().restart_clock();
+        let began = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let load = Load::new(self.plan, shared.clone());
         let nodes = cluster.as_ref().map(|cluster| cluster.nodes.clone()).unwrap_or_default();
         let roles = (0..nodes.len()).filter(|_| self.plan.target.has_leader(nodes.len()));
         let roles = join_all(roles.map(|node| load.watch_role(&nodes, node)));

@@ -176,6 +176,10 @@ impl Client for Generator {
         self.driver.disconnect();
     }
 
+    fn warm_up(&mut self) -> Boxed<'_, ()> {
+        self.driver.warm_up()
+    }
+
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         if self.mix == Mix::Bank {
             header.initial = accounts().into_iter().map(|name| (name, BALANCE)).collect();

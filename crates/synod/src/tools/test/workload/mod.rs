@@ -84,6 +84,11 @@ pub trait Client {
         }
     }
 
+    /// Waits until a request can be sent.
+    fn warm_up(&mut self) -> Boxed<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Writes the initial data, and describes it in the header. It is repeated until it succeeds.
     fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
 
