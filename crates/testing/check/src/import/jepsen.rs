@@ -126,7 +126,6 @@ pub(super) fn event(line: u64, mut form: Edn, unnamed: Option<&mut Unnamed>) -> 
         _ => None,
     };
     let kind = word(&mut form, "type")?.ok_or("expected a keyword under :type, found none")?;
-    let kind = kind.to_ascii_lowercase();
     let index = match form.take("index") {
         Some(Edn::Integer(index)) => u64::try_from(index).ok(),
         _ => None,

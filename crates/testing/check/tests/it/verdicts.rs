@@ -145,12 +145,14 @@ fn ordinary_forms_get_a_verdict() {
         edn(&[":get :key 1", ":put :key 1 :value 7", ":get :key 1 -> :value 7", ":delete :key 1"]),
         edn(&[":increment :value 3", ":decrement", ":read -> :value 2"]),
         edn(&[":push :value 3", ":pop -> :value 3"]),
-        r#"[{"process":0,"type":"INVOKE","f":"READ"},{"process":0,"type":"OK","f":"READ"}]"#.into(),
+        r#"[{"process":0,"type":"invoke","f":"READ"},{"process":0,"type":"ok","f":"READ"}]"#.into(),
     ] {
         assert_eq!(verdict(&text, None), "yes", "{text}");
     }
     let array = format!("[{}]", lines(KV, &[PUT]).trim().replace('\n', ","));
     assert!(verdict(&array, None).contains("JSON array"));
+    let capitals = r#"[{"process":0,"type":"INVOKE","f":"read"},{"process":0,"type":"OK","f":"read"}]"#;
+    assert!(verdict(capitals, None).contains("expected :invoke, :ok, :fail or :info, found :INVOKE"));
 }
 
 #[test]
