@@ -232,8 +232,11 @@ fn a_level_without_a_check_is_decided_only_by_its_neighbours() {
     for (operations, expected) in [
         ("0 txn [[:w x 1]] > ok; 1 txn [[:r x nil]] > ok", "yes"),
         ("0 txn [[:w x 1]] > fail; 1 txn [[:r x 1]] > ok", "aborted read (G1a)"),
-        ("0 txn [[:r x nil] [:w x 1]] > ok; 1 txn [[:r x nil] [:w x 2]] > ok", "unknown"),
+        (
+            "0 txn [[:w x 1]] > ok; 1 txn [[:r x 1] [:w y 1]] > ok; 2 txn [[:r y 1] [:r x nil]] > ok",
+            "unknown",
+        ),
     ] {
-        assert_eq!(verdict(operations, None, Some("prefix")), expected);
+        assert_eq!(verdict(operations, None, Some("update-atomic")), expected);
     }
 }
