@@ -251,7 +251,9 @@ fn transactions_hold_under_crashes() {
         let proof = proof(protocol, case);
         let report = proof.check(&quick());
         assert_eq!(report.answer, Answer::Holds, "{report}");
-        assert_eq!(report.invariants().len(), proof.invariants.len(), "{report}");
+        // A saga reports its outcome once, so there is nothing to compare it with.
+        let untested: Vec<String> = report.untested().into_iter().map(|it| it.name).collect();
+        assert_eq!(untested, Vec::from_iter((protocol == "saga").then_some("atomicity")), "{report}");
     }
 }
 
