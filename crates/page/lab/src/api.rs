@@ -85,7 +85,7 @@ impl Api {
             ("POST", "/api/paused-holder") => parsed(body, "run")
                 .map(|PausedHolder { fenced, pause }| Answer::json(&paused_holder::record(fenced, pause))),
             ("POST", "/api/history") => {
-                verdicts::judged_file(body, self.clock).map(|view| Answer::json(&view))
+                verdicts::judged_file(body, query == "recorded", self.clock).map(|view| Answer::json(&view))
             }
             ("POST", "/api/history/run") => self.run_history(body),
             ("POST", "/api/history/contradiction") => self.contradiction(body),

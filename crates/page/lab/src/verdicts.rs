@@ -33,11 +33,12 @@ pub type Clock = fn() -> Duration;
 /// Status and message of a request that was refused.
 pub(crate) type Refused = (StatusCode, String);
 
-/// Checks a file, which may be compressed.
+/// Checks a file, which may be compressed. If it was recorded from a system, it satisfies only the models
+/// that it has tested, as in `synod check`. The page's examples are no tests, but illustrate definitions.
 ///
 /// # Errors
-/// A message for the page if the file is too large or damaged, or as [`judged_text`].
-pub(crate) fn judged_file(file: &[u8], clock: Clock) -> Result<Value, Refused> {
+/// A message for the page if the file is too large, damaged or invalid.
+pub(crate) fn judged_file(file: &[u8], is_recorded: bool, clock: Clock) -> Result<Value, Refused> {
     let too_large = || {
         let limit = HISTORY_BYTES_MAX >> 20;
         let why = format!(
@@ -53,7 +54,7 @@ pub(crate) fn judged_file(file: &[u8], clock: Clock) -> Result<Value, Refused> {
     let mut text = Vec::new();
     let content = unpacked(Box::new(Cursor::new(file.to_vec())), HISTORY_BYTES_MAX as u64);
     match content.and_then(|mut content| content.read_to_end(&mut text)) {
-        Ok(_) => judged_text(&text, clock),
+        Ok(_) => judged_import(&text, is_recorded, clock),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(too_large()),
         Err(error) => Err((StatusCode::BAD_REQUEST, format!("the compressed data is damaged ({error})"))),
     }
@@ -63,10 +64,20 @@ pub(crate) fn judged_file(file: &[u8], clock: Clock) -> Result<Value, Refused> {
 ///
 /// # Errors
 /// A message for the page: the invalid line and what was expected, or that the history is too long.
+#[cfg(any(test, feature = "server"))]
 pub(crate) fn judged_text(text: &[u8], clock: Clock) -> Result<Value, Refused> {
+    judged_import(text, false, clock)
+}
+
+fn judged_import(text: &[u8], is_recorded: bool, clock: Clock) -> Result<Value, Refused> {
     let bad = |error: synod_check::Error| (StatusCode::BAD_REQUEST, error.to_string());
     let (history, format) = import::any(text, ReadLimits::default()).map_err(bad)?;
-    let mut view = judged(&history, clock)?;
+    let mut judgement = judgement(&history, None, clock)?;
+    if is_recorded {
+        judgement.discount_untested();
+    }
+
+    let mut view = view(&history, &judgement);
     view["format"] = format!("{format:?}").to_lowercase().into();
     Ok(view)
 }

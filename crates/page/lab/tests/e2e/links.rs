@@ -2,12 +2,11 @@
 
 use crate::page::{READY, open, other_run, text_of};
 use crate::support::Served;
-use crate::verdicts::judged;
 use serde_json::json;
 use synod_testkit::browser::{Browser, Page};
 
-const STALE: &str = "linearizable: no, sequential: yes, causal: yes, eventual: yes";
-const BROKEN: &str = "linearizable: no, sequential: no, causal: no, eventual: no";
+const STALE: &str = "linearizable: no, sequential: yes, causal: yes";
+const BROKEN: &str = "linearizable: no, sequential: no, causal: no";
 const HEADER: &str = "{\"synod-history\":1,\"object\":\"kv\"}\n";
 
 /// Returns the lines of an operation that ends before the next begins. Both texts are fields of JSON objects.
@@ -40,6 +39,14 @@ fn drop_file(page: &mut Page, name: &str, content: &str) {
 /// Returns the expression for a compressed text.
 fn gzip(text: &str) -> String {
     format!("new Response(new Blob([{text}]).stream().pipeThrough(new CompressionStream('gzip'))).blob()")
+}
+
+/// Waits for these verdicts on the strongest levels.
+fn judged(page: &mut Page, levels: &str) {
+    page.wait_for(
+        levels,
+        &format!("document.getElementById('verdicts').dataset.judged.startsWith('{levels}')"),
+    );
 }
 
 /// Presses "Copy link". Returns the link, or else the message.
@@ -101,20 +108,17 @@ fn sessions_and_large_numbers_survive_a_reload_and_an_edit() {
     let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#verdicts");
-    for (name, operations, verdict) in [
-        ("session", session, "linearizable: no, sequential: no, causal: no, eventual: yes"),
-        ("number", number, BROKEN),
-    ] {
+    for (name, operations) in [("session", session), ("number", number)] {
         drop_file(&mut page, name, &json!(HEADER.to_owned() + &operations.concat()).to_string());
-        judged(&mut page, verdict);
+        judged(&mut page, BROKEN);
         page.reload();
-        judged(&mut page, verdict);
+        judged(&mut page, BROKEN);
 
-        page.evaluate("document.querySelector('[data-op=\"1\"]').focus()");
+        page.click("[data-op='1'] .bar-body");
         page.click(".bar-form button");
-        page.wait_for("the edit in the address", "location.hash.includes('file=&')");
+        page.wait_for("the edit in the address", "location.hash.includes('edited&')");
         page.reload();
-        judged(&mut page, verdict);
+        judged(&mut page, BROKEN);
         assert_eq!(page.evaluate("document.querySelectorAll('.bar').length"), 3);
     }
     assert!(page.text("#verdicts .bar-box").contains("9007199254740993"));
@@ -144,6 +148,19 @@ fn a_refused_file_shows_its_name_and_the_cause_instead_of_a_verdict() {
     page.reload();
     judged(&mut page, STALE);
     page.assert_clean_except_requests();
+}
+
+#[test]
+fn a_file_that_has_tested_nothing_satisfies_no_level() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, "#verdicts");
+    let write = operation(0, r#""client":"a","op":"put","value":"1""#, "");
+    drop_file(&mut page, "writes", &json!(HEADER.to_owned() + &write).to_string());
+    judged(&mut page, "linearizable: unknown");
+    page.reload();
+    judged(&mut page, "linearizable: unknown");
+    page.assert_clean();
 }
 
 #[test]

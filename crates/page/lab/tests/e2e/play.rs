@@ -112,7 +112,7 @@ fn clicks_on_the_nodes_lose_a_write_too_and_only_start_again_forgets_the_win() {
     go(&mut page, "challenge/two-leaders");
     page.evaluate("history.back()");
     wait_for_text(&mut page, ".reason", "You have reached the goal");
-    wait_for_text(&mut page, ".run-says", "lacks a committed entry");
+    page.wait_for("the same run", "document.querySelector('#playground .crashed[data-node=n1]') !== null");
     make(&mut page, Press("Start again"));
     assert_eq!(page.evaluate(IS_EXPLAINED), false);
     page.assert_clean();

@@ -17,7 +17,7 @@ const EXAMPLES: [(&str, &str); 8] = [
     ("converge", "linearizable: no, sequential: yes, causal: yes, eventual: yes"),
 ];
 
-pub(crate) fn judged(page: &mut Page, levels: &str) {
+fn judged(page: &mut Page, levels: &str) {
     page.wait_for(levels, &format!("document.getElementById('verdicts').dataset.judged === '{levels}'"));
 }
 

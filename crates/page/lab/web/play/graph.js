@@ -35,9 +35,10 @@ export function graph(path, steps, { width, height }, take) {
     row = Math.max(ROW_MIN, Math.min(ROW_MAX, (height - 2) / count)),
     whole = Math.max(height - 2, row * count),
     end = width - RADIUS - 6,
-    limit = count ? end - RADIUS - label - curve : width - 3 * RADIUS,
+    limit = count ? Math.max(RADIUS + 6, end - RADIUS - label - curve) : width - 3 * RADIUS,
     stride = Math.min(STRIDE * (count ? 1 : 1.7), limit - RADIUS - 2),
-    before = Math.min(path.length - 1, Math.floor((limit - RADIUS - 2) / stride)),
+    // A phone has no room for earlier configurations beside the possible steps.
+    before = stride < 2 * RADIUS ? 0 : Math.min(path.length - 1, Math.floor((limit - RADIUS - 2) / stride)),
     x = Math.min(limit, 3 * RADIUS + before * stride),
     y = height / 2;
   const earlier = path.slice(-1 - before, -1).map((view, i) => {

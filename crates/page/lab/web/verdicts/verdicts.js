@@ -70,6 +70,7 @@ export class Verdicts {
     /** Description of where the history comes from. */ this.source = '';
     /** @type {typeof EXAMPLES[0]|null} */ this.example = null;
     /** The live keyspace that the page follows. @type {Promised|null} */ this.promise = null;
+    /** Name of the history's file; empty if it has none. */ this.fileName = '';
     /** The checker's reason for refusing the history, or an edit of it. */ this.refusal = '';
     /** Resolves when the address has followed the latest change. */ this.remembered = Promise.resolve();
     /** @type {Bars|null} */ this.bars = null;
@@ -131,13 +132,14 @@ export class Verdicts {
     this.promise = null;
     this.example = null;
     this.source = '';
+    this.fileName = '';
     this.refusal = '';
     this.again = false;
   }
 
   /**
    * Checks the history in a link.
-   * @param {string} name of its file; empty after an edit @param {string|undefined} text
+   * @param {string} name of its file; may be empty @param {string|undefined} text
    * @param {number} ticket
    */
   async fromLink(name, text, ticket) {
@@ -146,7 +148,7 @@ export class Verdicts {
       return this.refuse(`This link does not contain ${name || 'its history'}`, why);
     }
     const file = fileOf(text);
-    const view = file ? await check(file) : new Error('Its history cannot be read');
+    const view = file ? await check(file, name) : new Error('Its history cannot be read');
     if (ticket !== this.asked) return;
     if (view instanceof Error) this.refuse(DAMAGED, reasonOf(view));
     else this.takeFile(name, view);
@@ -298,7 +300,7 @@ export class Verdicts {
   /** Checks a file, in any format that the checker reads. @param {File} file */
   async file(file) {
     const ticket = ++this.asked;
-    const view = await check(file);
+    const view = await check(file, file.name);
     if (ticket !== this.asked) return;
 
     this.forget();
@@ -311,6 +313,7 @@ export class Verdicts {
 
   /** @param {string} name of the file; may be empty @param {Judged} view */
   takeFile(name, view) {
+    this.fileName = name;
     this.source = name && `${name}, ${view.judgement.operations.toLocaleString('en')} operations`;
     this.take(view);
     this.callbacks.announce(`${name} ${this.summary()}`);
@@ -339,7 +342,7 @@ export class Verdicts {
     }
     this.busy = true;
     const { held } = this;
-    const view = held && (await check(new Blob([toLines(held)])));
+    const view = held && (await check(new Blob([toLines(held)]), this.fileName));
     this.busy = false;
     if (view && this.held === held) {
       const before = this.judged;
@@ -407,7 +410,7 @@ export class Verdicts {
   }
 
   /** Puts a history into the address, by default the edited one. @param {Blob|null} [file] */
-  remember(file = this.held && new Blob([toLines(this.held)]), name = '') {
+  remember(file = this.held && new Blob([toLines(this.held)]), name = edited(this.fileName)) {
     const { asked } = this;
     this.remembered = this.remembered.then(async () => {
       const address = await addressOf(file, name);
@@ -703,16 +706,22 @@ const ABOUT = 'Each bar is an operation. It starts with the client’s request, 
 
 /**
  * Sends a history to the checker. Returns the error if it is refused.
- * @param {Blob} file @returns {Promise<Judged|Error>}
+ * @param {Blob} file @param {string} name empty unless the history was recorded in a file
+ * @returns {Promise<Judged|Error>}
  */
-async function check(file) {
+async function check(file, name) {
   try {
     // Reading it first tells an unreadable file, such as a folder, from a server that does not answer.
     const body = new Blob([await file.slice(0, SENT_BYTES_MAX).bytes()]);
-    return await request('/api/history', { body, reviver: exactly });
+    return await request(`/api/history${name && '?recorded'}`, { body, reviver: exactly });
   } catch (error) {
     return /** @type {Error} */ (error);
   }
+}
+
+/** Returns the name of a file after an edit. @param {string} name */
+function edited(name) {
+  return name && name.replace(/(, edited)?$/, ', edited');
 }
 
 /** Returns the message of an error as a sentence. @param {unknown} error */
