@@ -6,6 +6,7 @@ use super::{Actor, Client, KEYS, RequestError, Route, Shared, Workload, decoded}
 use crate::tools::test::wait::{Boxed, eventually, retry_for};
 use litemap::LiteMap;
 use serde_json::{Map, Value, json};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_check::history::{Call, Header, Reply};
@@ -90,7 +91,14 @@ impl Mix {
         };
         let client = move |actor: Actor, route| -> Box<dyn Client> {
             let driver = driver(route, actor.shared.clone());
-            Box::new(Generator { mix: self, actor, driver, seen: Map::new(), has_succeeded: false })
+            Box::new(Generator {
+                mix: self,
+                actor,
+                driver,
+                seen: Map::new(),
+                has_succeeded: false,
+                interrupted: 0..0,
+            })
         };
         Workload { name, object, model, changes, client: Box::new(client) }
     }
@@ -165,6 +173,9 @@ struct Generator {
     seen: Map<String, Value>,
     /// True if the last operation of the load has succeeded.
     has_succeeded: bool,
+    /// The lists or sets that were in use when the client's errors began. It reads them once the errors are
+    /// over, even if they have been replaced: a restarted node may show writes there that it can still lose.
+    interrupted: Range<u64>,
 }
 
 impl Client for Generator {
@@ -189,15 +200,20 @@ impl Client for Generator {
     }
 
     fn step(&mut self) -> Boxed<'_, bool> {
+        let oldest = self.oldest_list();
+        let replaced = if self.has_succeeded { self.interrupted.find(|at| *at < oldest) } else { None };
         let call = match self.mix {
             Mix::Register | Mix::GetPut | Mix::Kv | Mix::Revisions => self.on_keys(),
-            Mix::Append => self.on_lists(),
+            Mix::Append => replaced.map_or_else(|| self.on_lists(), read_list),
             Mix::Bank => self.on_accounts(),
-            Mix::Set => self.on_sets(),
+            Mix::Set => replaced.map_or_else(|| self.on_sets(), |at| on_set("read", at)),
             Mix::Queue => self.on_queue(),
         };
         Box::pin(async move {
             self.has_succeeded = self.run(call, false).await.is_some();
+            if !self.has_succeeded && self.interrupted.is_empty() {
+                self.interrupted = oldest..oldest + LISTS;
+            }
             self.has_succeeded
         })
     }
@@ -206,9 +222,7 @@ impl Client for Generator {
         let reads: Vec<Call> = match self.mix {
             Mix::Register | Mix::Bank => vec![Call::new("read")],
             Mix::GetPut | Mix::Kv | Mix::Revisions => (0..KEYS).map(|at| Call::get(&key(at))).collect(),
-            Mix::Append => {
-                (0..self.oldest_list() + LISTS).map(|at| txn(vec![json!(["r", list(at), null])])).collect()
-            }
+            Mix::Append => (0..self.oldest_list() + LISTS).map(read_list).collect(),
             Mix::Set => (0..self.oldest_list() + LISTS).map(|at| on_set("read", at)).collect(),
             Mix::Queue => return Box::pin(self.drain(timeout)),
         };
@@ -344,6 +358,10 @@ pub fn key(number: u64) -> String {
 
 fn list(number: u64) -> String {
     format!("l{number}")
+}
+
+fn read_list(number: u64) -> Call {
+    txn(vec![json!(["r", list(number), null])])
 }
 
 fn on_set(op: &str, number: u64) -> Call {
