@@ -160,6 +160,10 @@
         const found = isFocusLost ? 'the focus is lost' : flaw(part);
         if (found) return `${found}, after: ${moves.join(' | ')}`;
       }
+      // The button that plays may have rewound the run.
+      const slider = part.querySelector('.playback input');
+      if (slider) reader.seek(part, slider.max);
+      await settle();
       return '';
     },
   };

@@ -93,8 +93,8 @@ const CROWN = { label: 'Let n1 lead', line: 'transfer n1' };
 
 /** @param {View} v */
 function network(v) {
-  const isReplaced = !v.cuts.size && (leaderOf(v)?.id ?? 'n1') !== 'n1';
-  return [v.cuts.size ? HEAL : CUT, WRITE, READ, ...(isReplaced ? [CROWN] : [])];
+  const isFirstLeader = leaderOf(v)?.epoch === 1;
+  return [v.cuts.size ? HEAL : CUT, WRITE, READ, ...(v.cuts.size || isFirstLeader ? [] : [CROWN])];
 }
 
 /** Returns the moves that restart all crashed nodes. @param {View} v */
