@@ -38,6 +38,10 @@ impl Auth {
     /// # Errors
     /// The reason why nothing was changed.
     pub fn change(&mut self, change: Change, version: u8) -> Result<Writes, AuthError> {
+        self.counting(change, |auth, change| auth.apply(change, version))
+    }
+
+    fn apply(&mut self, change: Change, version: u8) -> Result<Writes, AuthError> {
         let mut writes = match change {
             // As in etcd, this is not a new revision.
             Change::Enable => return self.enable(),
@@ -121,6 +125,7 @@ impl Auth {
         }
         // Only the first group needs this field, and members of the first release would drop it.
         new.users.values_mut().for_each(|user| user.created = 0);
+        new.recount();
         let removals = std::mem::replace(self, new).pairs().into_iter().map(|(key, _)| (key, None));
         Ok(removals.chain(self.pairs()).collect())
     }
@@ -175,6 +180,7 @@ impl Auth {
             writes.push(stored(USERS, &name, &user));
             self.users.insert(name, user);
         }
+        self.recount();
         Ok(writes)
     }
 

@@ -66,6 +66,8 @@ pub struct Auth {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     logouts: BTreeMap<String, Logouts>,
+    /// See [`Auth::memory_bytes`].
+    bytes: u64,
     cache: grants::Cache,
 }
 
@@ -82,6 +84,7 @@ impl Auth {
             if is_valid { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
         .map_err(ModelError::Map)?;
+        auth.recount();
         match is_valid {
             true => Ok(auth),
             false => Err(ModelError::Corrupt { table: "users and roles", what: "an invalid record" }),

@@ -26,6 +26,13 @@ pub struct AuthLimits {
     pub name_bytes_max: usize,
 }
 
+/// The records that a change may touch.
+enum Records {
+    User(String),
+    Role(String),
+    All,
+}
+
 impl Default for AuthLimits {
     fn default() -> Self {
         Self { total_bytes_max: 64 << 20, record_bytes_max: 4 << 20, name_bytes_max: NAME_BYTES_MAX }
@@ -33,9 +40,42 @@ impl Default for AuthLimits {
 }
 
 impl Auth {
-    /// Estimated memory of all users, roles and permissions, in bytes. It visits all of them.
+    /// Estimated memory of all users, roles and permissions, in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        self.users.values().map(user_bytes).chain(self.roles.values().map(role_bytes)).sum()
+        self.bytes
+    }
+
+    pub(super) fn recount(&mut self) {
+        self.bytes = self.bytes_of(&Records::All);
+    }
+
+    /// Applies a change, and counts what it has added or removed.
+    pub(super) fn counting<T>(&mut self, change: Change, apply: impl FnOnce(&mut Auth, Change) -> T) -> T {
+        let records = match &change {
+            Change::AddUser { user, .. }
+            | Change::DeleteUser { user }
+            | Change::ChangePassword { user, .. }
+            | Change::GrantRole { user, .. }
+            | Change::RevokeRole { user, .. } => Records::User(user.clone()),
+            Change::AddRole { role }
+            | Change::GrantPermission { role, .. }
+            | Change::RevokePermission { role, .. } => Records::Role(role.clone()),
+            Change::DeleteRole { .. } | Change::Enable | Change::Disable => Records::All,
+        };
+        let others = self.bytes - self.bytes_of(&records);
+        let result = apply(self, change);
+        self.bytes = others + self.bytes_of(&records);
+        result
+    }
+
+    fn bytes_of(&self, records: &Records) -> u64 {
+        match records {
+            Records::User(name) => self.user(name).map_or(0, user_bytes),
+            Records::Role(name) => self.role(name).map_or(0, role_bytes),
+            Records::All => {
+                self.users.values().map(user_bytes).chain(self.roles.values().map(role_bytes)).sum()
+            }
+        }
     }
 
     /// Returns the estimated memory that a change adds. `pending` is that of the changes which are not
