@@ -4,8 +4,8 @@
 //! else. And no read makes the member's thread wait for the disk. `docs/reference/costs.md` lists the
 //! exceptions.
 //!
-//! The tests here count the engine's pairs and the allocations. [`super::instructions`] counts all work of the
-//! same paths, but takes longer.
+//! The tests here count the engine's pairs and the allocations. [`super::instructions`] counts all work of
+//! the same paths, but takes longer.
 
 mod accounts;
 mod weak;
@@ -79,9 +79,9 @@ impl Model {
     }
 
     /// Returns the clients of two states that differ in a dimension, each with what keeps it that large.
-    pub(super) fn small_and_large(&self, dimension: &str) -> [(Client, Box<dyn Any>); 2] {
+    pub(super) fn small_and_large(&self, dimension: &str, small: usize) -> [(Client, Box<dyn Any>); 2] {
         let (_, grow) = self.dimensions.iter().find(|(name, _)| *name == dimension).expect("it has that one");
-        [FEW, 100 * FEW].map(|size| {
+        [small, 100 * FEW].map(|size| {
             let client = (self.start)(StateOptions::default());
             (self.prepare)(&client);
             let kept = grow(&client, size);
@@ -96,7 +96,7 @@ fn a_hundred_times_as_much_of_anything_else_at_most_doubles_the_cost_of_a_reques
     let mut excesses = Vec::new();
     for model in all_models() {
         for dimension in model.dimensions() {
-            let states = model.small_and_large(dimension);
+            let states = model.small_and_large(dimension, FEW);
             for (path, use_it) in model.paths() {
                 let [small, large] = states.each_ref().map(|(client, _)| cost_of(client, *use_it));
                 if large.pairs > 2 * small.pairs + SLACK.pairs

@@ -13,10 +13,13 @@ use std::process::{Command, Stdio};
 const COUNTED_MODEL: &str = "SYNOD_COSTS_COUNTED_MODEL";
 /// Number of uses of each path. The cheapest one counts, because caches fill and vectors grow in the others.
 const USES: usize = 3;
+/// Size of a dimension in the small state, a tenth of that in the large one. Some reads scan up to a hundred
+/// entries before they search, so a smaller state would take that constant for growth.
+const SMALL: usize = 200;
 
 #[test]
 #[ignore = "needs Valgrind, and takes minutes: `.ci/nightly instructions` runs it"]
-fn a_hundred_times_as_much_of_anything_else_adds_at_most_half_to_the_instructions_of_a_request() {
+fn ten_times_as_much_of_anything_else_adds_at_most_half_to_the_instructions_of_a_request() {
     if let Ok(name) = std::env::var(COUNTED_MODEL) {
         return use_paths(&all_models().find(|model| model.name == name).expect("the name of a model"));
     }
@@ -62,7 +65,7 @@ fn count_instructions(model: &Model) -> Vec<u64> {
 }
 
 fn use_paths(model: &Model) {
-    let states = Vec::from_iter(model.dimensions().map(|dimension| model.small_and_large(dimension)));
+    let states = Vec::from_iter(model.dimensions().map(|dimension| model.small_and_large(dimension, SMALL)));
 
     let mut switch = Command::new("vgdb")
         .args([&format!("--pid={}", std::process::id()), "--max-invoke-ms=0", "instrumentation", "on"])

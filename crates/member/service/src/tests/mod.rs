@@ -28,9 +28,9 @@ mod sagas;
 mod sessions;
 mod space;
 mod versions;
+mod watches;
 mod weak_files;
 mod weak_memory;
-mod watches;
 
 use crate::ModelMachine;
 use crate::alarms::Alarms;
