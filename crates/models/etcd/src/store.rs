@@ -27,7 +27,7 @@ use synod_replica::map::{OrderedMap, Overlay};
 
 /// Size of the recorded changes above which the next command discards them, in bytes.
 const RECORDED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Their size above which changes lack the key as it was before, in bytes. Watchers read that from the history.
+/// Their size above which changes lack the key as it was before, in bytes. Watchers then read the history.
 const PREVIOUS_BYTES_MAX: usize = RECORDED_BYTES_MAX / 4;
 
 /// A revision of the store. A store starts at revision 1, and every command that changes something creates

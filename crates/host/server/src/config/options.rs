@@ -212,8 +212,8 @@ options! {
             /// Maximum number of client connections.
             client_connections_max: usize = 10_000, range(1, 1 << 20),
                 see("reference/configuration.md#limits");
-            /// Maximum number of open gRPC streams on one connection. Further ones are refused, and other calls wait
-            /// while as many are in progress.
+            /// Maximum number of open gRPC streams on one connection. Further ones are refused, and other
+            /// calls wait while as many are in progress.
             client_streams_max: u32 = 1 << 20, range(1, 1 << 20), see("reference/configuration.md#limits");
             /// Maximum number of watchers on this member.
             watchers_max: usize = 1_000_000, range(1, 1 << 30);

@@ -224,8 +224,8 @@ fn open(frame: &Frame) -> Result<(Incarnation, Reader), StartError> {
 fn decode(rest: &mut Reader, sequence: u64) -> Result<Record, StartError> {
     Record::decode(rest).map_err(|why| StartError::Foreign {
         what: format!(
-            "a record in frame {sequence} is intact but cannot be decoded: {why}. If a newer version of Synod \
-             wrote it, use that version"
+            "a record in frame {sequence} is intact but cannot be decoded: {why}. If a newer version of \
+             Synod wrote it, use that version"
         ),
     })
 }

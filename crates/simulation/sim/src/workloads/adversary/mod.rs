@@ -9,9 +9,9 @@
 //!   refused, and keep their connections.
 //! - One [`Large`] honest client is served completely.
 //!
-//! The first two hold under all faults. The others are about time, so they need a script without faults and other
-//! clients ([`Script::for_adversary`]). Only there does the adversary write, and make several attacks at
-//! once.
+//! The first two hold under all faults. The others are about time, so they need a script without faults and
+//! other clients ([`Script::for_adversary`]). Only there does the adversary write, and make several attacks
+//! at once.
 
 mod attack;
 mod large;
@@ -32,7 +32,7 @@ use synod_protocols::Rng;
 use synod_service::member::sharing::PATIENCE;
 use synod_service::member::{Caller, ConnectionId, TaskId};
 
-/// Memory that all clients may hold. The budgets are nine sixteenths, and the rest is for strangers and allowances.
+/// Memory that all clients may hold. The budgets are 9/16, and the rest is for strangers and allowances.
 const CLIENT_BYTES_MAX: u64 = MEMORY_BYTES / 8 * 5;
 /// Maximum delay of a modest request that needs no memory, in election timeouts.
 const DELAY_ELECTIONS_MAX: u64 = 5;

@@ -134,8 +134,8 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
         };
     }
     if let Registration::Postgres { url, former_url, .. } = &mut new {
-        // The leader prepares as the old user until it has applied this change. If it fails then, its successor
-        // needs that login. Members of the first release could not read the field.
+        // The leader prepares as the old user until it has applied this change. If it fails then, its
+        // successor needs that login. Members of the first release could not read the field.
         let address = |url: &str| cx.env.redact_database_url(url);
         *former_url = match same {
             Some(Registration::Postgres { url: ref old, .. })
