@@ -58,7 +58,7 @@ fn a_large_deletion_is_one_response_over_grpc_and_one_line_of_json() {
     const KEYS: usize = 18;
     let (_cluster, endpoint) = member(|_| ());
     let value = "v".repeat(1 << 20);
-    (0..KEYS).for_each(|number| _ = put_surely(&endpoint, &format!("k{number}"), &value));
+    (0..KEYS).for_each(|number| put_surely(&endpoint, &format!("k{number}"), &value));
     let mut watch = Watch::open(&endpoint);
     let all = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     watch.create(pb::WatchCreateRequest { prev_kv: true, ..all });
