@@ -3,8 +3,9 @@
 use super::draft::close_state;
 use super::weak_logs::create_log;
 use crate::config::Config;
+use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
-use synod_keyspaces::Keyspace;
+use synod_keyspaces::{Keyspace, Secret};
 use synod_protocols::weak::Contents;
 use synod_replica::identity::{Admission, Charter, Identity, MemberRecord, Origin};
 use synod_replica::{ClusterId, LogProtocol};
@@ -116,6 +117,18 @@ impl NewDirectory {
     /// Returns the description of the cluster.
     pub(super) fn cluster(&self) -> NewCluster {
         self.cluster.clone()
+    }
+
+    /// Returns a number that is the same for all founders, and is not in their backup. Founders that restore
+    /// it separately share nothing else but the public keys that they have drawn.
+    pub(super) fn salt(&self) -> Result<Secret, Error> {
+        if self.origin.is_none() {
+            return Ok(Secret([keys::random_number()?, keys::random_number()?]));
+        }
+        let keys = self.cluster.members.iter().map(|member| member.to_context());
+        let hash = keys.fold(Sha256::new(), Sha256::chain_update).finalize();
+        let (words, _) = hash.as_chunks();
+        Ok(Secret([words[0], words[1]].map(u64::from_le_bytes)))
     }
 
     /// Makes the first start of each member require the TLS options of the old cluster.

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::path::Path;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_keyspaces::transactions::participant_name;
-use synod_keyspaces::{Gaps, Registry, Secret, Span};
+use synod_keyspaces::{Gaps, Registry, Span};
 use synod_protocols::NodeId;
 use synod_replica::LogProtocol;
 use synod_replica::identity::Charter;
@@ -20,7 +20,6 @@ use synod_replica::model::ModelError;
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::parent;
-use synod_runtime::keys::random_number;
 use synod_service::Machine;
 use synod_service::backup::{self, BootstrapError, ConversionError, RevisionBump, Skip};
 use synod_service::member::transactions::registration;
@@ -213,7 +212,7 @@ pub(super) fn build(
         &mut machine,
         (&header.charter, header.metadata),
         highest,
-        (new.cluster(), Secret([random_number()?, random_number()?])),
+        (new.cluster(), new.salt()?),
         skip,
     )
     .map_err(failed)?;

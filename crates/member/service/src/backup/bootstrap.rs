@@ -80,7 +80,7 @@ pub enum BootstrapError {
 ///
 /// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
 /// id that its causal and eventual keyspaces know. They may have heard of a new member before the log. The
-/// new `secret` keeps the holders of the backup from signing logins.
+/// cluster's secret is combined with `salt`, so that the holders of the backup cannot sign logins.
 ///
 /// # Errors
 /// [`BootstrapError`].
@@ -89,7 +89,7 @@ pub fn restore(
     machine: &mut Machine,
     (old, mut metadata): (&Charter, Metadata),
     highest: NodeId,
-    (new, secret): (NewCluster, Secret),
+    (new, Secret(salt)): (NewCluster, Secret),
     skip: Skip,
 ) -> Result<(Identity, Unfinished), BootstrapError> {
     machine.reset_checksum()?;
@@ -103,7 +103,9 @@ pub fn restore(
         machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
         position = next;
     }
-    machine.keyspaces_mut().replace_secret(secret);
+    if let Some(Secret(old)) = machine.registry().secret() {
+        machine.keyspaces_mut().replace_secret(Secret([old[0] ^ salt[0], old[1] ^ salt[1]]));
+    }
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine, &metadata)?;
     let [only] = &new.members[..] else {

@@ -145,11 +145,11 @@ impl Etcd {
         let new =
             NewCluster { id: ClusterId(rng.next()), name: "restored".to_owned(), members: vec![member] };
         let old = (&backup.charter, backup.metadata.clone());
-        let secret = Secret([new.id.0, 0]);
-        let new = (new, secret);
+        let secret = machine.registry().secret();
+        let new = (new, Secret([1, 2]));
         let (identity, _) = decisions::restore(cluster.protocol, &mut machine, old, NodeId(0), new, skip)?;
         backup.compare(&machine, skip.bump.is_none())?;
-        if machine.registry().secret() != Some(secret) {
+        if secret.is_some() && machine.registry().secret() == secret {
             return Err("a backup can sign logins for the restored cluster".into());
         }
         if backup.revision < self.mvcc.checker.observed.current {
