@@ -254,6 +254,11 @@ function drawLogin() {
       note('Use a user of this cluster. The console has that user’s permissions.'),
       !isSecureContext &&
         notice('warning', 'This connection has no TLS.', 'Others in the network can read your password.'),
+      field({ name: 'user', label: 'User', required: true, autocomplete: 'username' }),
+      field({ name: 'password', label: 'Password', type: 'password', autocomplete: 'current-password' }),
+      h('div', { role: 'alert' }, login.failure && notice('bad', login.failure)),
+      h('button', { class: 'primary', type: 'submit' }, 'Log in'),
+      // It appears at any moment, so above the fields it would move them under the pointer.
       h(
         'div',
         { role: 'status' },
@@ -264,10 +269,6 @@ function drawLogin() {
             login.logoutFailure,
           ),
       ),
-      field({ name: 'user', label: 'User', required: true, autocomplete: 'username' }),
-      field({ name: 'password', label: 'Password', type: 'password', autocomplete: 'current-password' }),
-      h('div', { role: 'alert' }, login.failure && notice('bad', login.failure)),
-      h('button', { class: 'primary', type: 'submit' }, 'Log in'),
     ),
   );
 }
