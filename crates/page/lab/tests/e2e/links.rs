@@ -116,7 +116,7 @@ fn sessions_and_large_numbers_survive_a_reload_and_an_edit() {
 
         page.click("[data-op='1'] .bar-body");
         page.click(".bar-form button");
-        page.wait_for("the edit in the address", "location.hash.includes('edited&')");
+        assert!(copy_link(&mut page).expect("a link").contains("edited&"));
         page.reload();
         judged(&mut page, BROKEN);
         assert_eq!(page.evaluate("document.querySelectorAll('.bar').length"), 3);
