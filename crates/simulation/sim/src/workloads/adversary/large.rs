@@ -4,7 +4,7 @@
 //! beginning, with previous values, and with a watcher for each key. The watchers of attacks meet that
 //! revision too.
 
-use super::requests::{self, Call, OVERTAKER, is_success};
+use super::requests::{self, BULK, Call, is_success};
 use super::{LARGE_SERVED, Setting, address};
 use crate::cluster::{Cluster, Output};
 use std::collections::VecDeque;
@@ -88,7 +88,7 @@ impl Large {
 
     fn proceed(&mut self, cluster: &mut Cluster<'_>) {
         let connection = self.connection.expect("it has begun");
-        let caller = self.setting.caller(connection, self.setting.has_users.then_some(OVERTAKER));
+        let caller = self.setting.caller(connection, self.setting.has_users.then_some(BULK));
         self.open =
             self.calls.pop_front().map(|(call, values)| (call.send(cluster, self.member, caller), values));
         if self.open.is_none() {

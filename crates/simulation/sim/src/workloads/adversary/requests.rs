@@ -30,6 +30,8 @@ pub(super) const PASSWORD: &str = "password";
 pub(super) const GREEDY: [&str; 2] = ["greedy", "hungry"];
 /// The user who must overtake a backlog.
 pub(super) const OVERTAKER: &str = "overtaker";
+/// The user of the large client. Its work must not count for one of the others.
+pub(super) const BULK: &str = "bulk";
 /// The key of a value that needs room, and its size in bytes.
 const LARGE: &str = "large";
 const LARGE_BYTES: usize = 40_000;
@@ -282,7 +284,7 @@ fn users() -> Vec<Call> {
         let grant = AuthRoleGrantPermissionRequest { name: shared.into(), perm };
         calls.push(unary("Auth/RoleGrantPermission", &grant));
     }
-    for user in [MODEST, OVERTAKER, synod_auth::ROOT].into_iter().chain(GREEDY) {
+    for user in [MODEST, OVERTAKER, BULK, synod_auth::ROOT].into_iter().chain(GREEDY) {
         let add = AuthUserAddRequest { name: user.into(), password: PASSWORD.into(), ..Default::default() };
         let role = if user == synod_auth::ROOT { user } else { shared };
         let grant = AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
