@@ -63,7 +63,7 @@ fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {
     let value = match value {
         "null" | "nil" if writes => return Err(format!("a write needs a value, found {text:?}")),
         "null" | "nil" => Value::Null,
-        _ => value.parse::<i64>().map_or_else(|_| Value::from(value), Value::from),
+        _ => whole_number(value).map_or_else(|| Value::from(value), Value::from),
     };
     if transaction != ABORTED {
         sessions.add(session, transaction, writes, key, value);
@@ -75,4 +75,32 @@ fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {
         sessions.add(session, &name, writes, key, value);
     }
     Ok(())
+}
+
+/// Reads an integer, also if it is written as `1.0` or `1E+00`. A float so large that it may have been
+/// rounded does not count, because two different values would become equal.
+fn whole_number(text: &str) -> Option<i64> {
+    let is_exact = |float: &f64| float.fract() == 0.0 && float.abs() < (1u64 << f64::MANTISSA_DIGITS) as f64;
+    text.parse().ok().or_else(|| text.parse().ok().filter(is_exact).map(|float| float as i64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_of(value: &str) -> History {
+        plume(format!("w(1,1,1,1)\nr(1,{value},2,2)\n").as_bytes(), ReadLimits::default()).unwrap()
+    }
+
+    #[test]
+    fn a_whole_number_is_the_same_value_in_every_notation() {
+        assert_eq!(read_of("1.0").operations, read_of("1").operations);
+        assert_eq!(read_of("1E+00").operations, read_of("1").operations);
+        assert_ne!(read_of("1.5").operations, read_of("1").operations);
+    }
+
+    #[test]
+    fn large_numbers_stay_distinct() {
+        assert_ne!(read_of("9007199254740993.0").operations, read_of("9007199254740992.0").operations);
+    }
 }
