@@ -1,6 +1,7 @@
 //! Importer for the text format of Plume, PolySI and IsoVista: one `w(key,value,session,txn)` or
 //! `r(key,value,session,txn)` per line.
 
+use std::borrow::Cow;
 use std::io::BufRead;
 
 use serde_json::Value;
@@ -65,6 +66,9 @@ fn line(sessions: &mut Sessions, text: &str) -> Result<(), String> {
         "null" | "nil" => Value::Null,
         _ => whole_number(value).map_or_else(|| Value::from(value), Value::from),
     };
+    let names = [key, session, transaction]
+        .map(|name| whole_number(name).map_or(Cow::Borrowed(name), |number| number.to_string().into()));
+    let [key, session, transaction] = names.each_ref().map(|name| &**name);
     if transaction != ABORTED {
         sessions.add(session, transaction, writes, key, value);
     } else if writes {
@@ -97,6 +101,12 @@ mod tests {
         assert_eq!(read_of("1.0").operations, read_of("1").operations);
         assert_eq!(read_of("1E+00").operations, read_of("1").operations);
         assert_ne!(read_of("1.5").operations, read_of("1").operations);
+    }
+
+    #[test]
+    fn a_whole_number_is_the_same_name_in_every_notation() {
+        let history = plume("w(1,1,1,1)\nr(1.0,1,2.0,2.0)\n".as_bytes(), ReadLimits::default()).unwrap();
+        assert_eq!(history.operations, read_of("1").operations);
     }
 
     #[test]
