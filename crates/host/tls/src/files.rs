@@ -101,7 +101,7 @@ pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
 /// Reads revocation lists: any number in PEM format, or one in DER format.
 pub(crate) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
-    if !str::from_utf8(&bytes).is_ok_and(|text| text.contains("-----BEGIN")) {
+    if !str::from_utf8(&bytes).is_ok_and(|text| text.contains("-----BEGIN") || text.trim().is_empty()) {
         return Ok(vec![bytes.into()]);
     }
     let found: Result<Vec<CertificateRevocationListDer<'static>>, pem::Error> =
@@ -173,5 +173,12 @@ mod tests {
         assert_eq!(end(authority_validity(&list, Some(&outdated), year(2029))), year(2001));
         assert_eq!(end(authority_validity(&list, None, year(2041))), year(2040));
         assert_eq!(end(chain_validity(&list)), year(2001));
+    }
+
+    #[test]
+    fn an_empty_revocation_list_is_refused_with_its_name() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let TlsError(message) = super::revocation_lists(file.path()).unwrap_err();
+        assert!(message.starts_with(&format!("{} has no revocation list", file.path().display())));
     }
 }
