@@ -298,6 +298,9 @@ pub struct Saga {
     pub saga: String,
     /// Name from its plan.
     pub name: String,
+    /// Id of the order that has started it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order_id: Option<String>,
     /// State of the saga.
     pub state: SagaState,
     /// Reason for the compensation, the pause or the delay.
@@ -319,9 +322,32 @@ pub struct Saga {
     pub ended_ms: Option<u64>,
     /// The steps, in the order of the plan.
     pub steps: Vec<StepStatus>,
-    /// All events, in order. Lists omit them.
+    /// The latest recorded failure of an attempt, even if its step has succeeded since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<SagaEvent>,
+    /// Each `Step` as it was requested, with its inputs. Lists omit them, and they expire with the history.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<Step>"))]
+    pub plan: Vec<Value>,
+    /// All events, in order. Lists omit them, and they expire after `outcome-retention`.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub history: Vec<SagaEvent>,
+    /// The interventions that can succeed now, and that this user may make. Lists omit them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub interventions: Vec<Intervention>,
+}
+
+/// A possible change to a saga.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct Intervention {
+    /// Its words after `synod saga`: `cancel`, `resume`, `approve`, `refuse`, `skip-wait`, `retry`,
+    /// `resolve --done` or `resolve --undone`. Later releases may add others.
+    pub command: String,
+    /// Name of the step, unless it concerns the whole saga.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
 }
 
 names!(
@@ -355,8 +381,20 @@ pub struct StepStatus {
     pub service: String,
     /// State of the step.
     pub state: StepState,
+    /// True if it needs an operator.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub stuck: bool,
+    /// True if its compensation has begun and not ended, even while the step is `paused`.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub compensating: bool,
     /// Steps that must be done before this one.
     pub after: Vec<String>,
+    /// Time of its first event since 1970, by the leader's clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<u64>,
+    /// Time at which it became `done`, `refused` or `undone`, while it has that state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_ms: Option<u64>,
     /// Number of the latest recorded attempt of the unfinished request.
     pub attempts: u32,
     /// Error of that attempt, or the reason why the step has no output.

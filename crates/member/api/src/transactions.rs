@@ -41,7 +41,8 @@ pub struct OrderRequest {
     /// Result to store if the transaction commits, at most 64 KiB. Not for sagas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<Value>,
-    /// Time for which the order is kept after its end. The default and the minimum is 30 days.
+    /// Time for which the order is kept after its end. The default is 30 days, and the minimum one minute.
+    /// A later retry runs the work again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_ms: Option<u64>,
 }

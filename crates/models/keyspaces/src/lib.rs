@@ -40,4 +40,5 @@ pub use state::{
     Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
 };
 pub use state::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice, Ttls};
+pub use state::{Prune, Pruned, SagaOrder, Usage};
 pub use transactions::limits::{KEY_BYTES_MAX, Limits};

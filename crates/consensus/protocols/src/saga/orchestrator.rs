@@ -170,6 +170,11 @@ impl Orchestrator {
         self.schedule.load(service)
     }
 
+    /// Returns the oldest saga that is suspended or has a stuck step.
+    pub fn first_stuck(&self) -> Option<SagaId> {
+        self.schedule.first_stuck()
+    }
+
     /// True until the last [`Request::Load`].
     pub fn is_loading(&self) -> bool {
         self.is_loading

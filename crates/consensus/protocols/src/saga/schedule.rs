@@ -31,6 +31,8 @@ pub(super) struct Schedule {
     counting: usize,
     /// Those among them whose deadline a restart would begin again.
     volatile: BTreeSet<SagaId>,
+    /// Sagas that need an operator.
+    stuck: BTreeSet<SagaId>,
     services: LiteMap<NodeId, Service>,
 }
 
@@ -52,6 +54,7 @@ impl Schedule {
             let service = self.services.entry(planned.service).or_default();
             service.load = service.load.combine(load_of(saga, step), |sum, part| sum + part);
             service.flows.insert(id, saga, step);
+            self.stuck.extend((saga.is_suspended || saga.steps[step].is_stuck()).then_some(id));
         }
     }
 
@@ -59,6 +62,7 @@ impl Schedule {
     pub(super) fn remove(&mut self, id: SagaId, saga: &Saga) {
         self.counting -= usize::from(is_counting(saga));
         self.volatile.remove(&id);
+        self.stuck.remove(&id);
         if let Some(time) = timer(saga) {
             self.timers.remove(&(time, id));
         }
@@ -75,6 +79,10 @@ impl Schedule {
 
     pub(super) fn first_volatile(&self) -> Option<SagaId> {
         self.volatile.first().copied()
+    }
+
+    pub(super) fn first_stuck(&self) -> Option<SagaId> {
+        self.stuck.first().copied()
     }
 
     /// Returns the earliest timer with its saga.

@@ -40,6 +40,7 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
             synod_keyspaces::Command::Timed { command, .. } => {
                 of_command([&[synod_keyspaces::TAG], &command[..]].concat().into())?
             }
+            synod_keyspaces::Command::PruneOrders { .. } => "prune orders".to_owned(),
             synod_keyspaces::Command::Abort { .. } => "store an abort".to_owned(),
             synod_keyspaces::Command::Expire { .. } => "expire versions and outcomes".to_owned(),
         });

@@ -145,6 +145,13 @@ pub(super) fn recovery(command: keyspaces::RecoveryCommand) -> ToReplica<Result<
     propose(keyspaces::Command::Recovery { command }.to_log(), layout_change)
 }
 
+pub(super) fn prune_orders(prune: keyspaces::Prune) -> ToReplica<keyspaces::Pruned> {
+    propose(
+        keyspaces::Command::PruneOrders { prune }.to_log(),
+        selector!(Applied { response: Response::Keyspaces(keyspaces::Response::Pruned(it)), .. } => it),
+    )
+}
+
 pub(super) fn run(transaction: Transaction) -> ToCoordinator<Ended> {
     until_ended(transactions::Request::Run(transaction))
 }

@@ -24,6 +24,7 @@ mod orders;
 mod permissions;
 mod prepared;
 mod quotas;
+mod saga_operations;
 mod sagas;
 mod sessions;
 mod space;

@@ -15,14 +15,17 @@
 //! | `u`, id of a keyspace, the escaped key, a version | the value that this version replaced |
 //! | `x`, a version, id of a keyspace | the keys that this version changed |
 //! | `p`, id of a prepared transaction | its version |
-//! | `i`, digest of an idempotency key or of an order's id | its [`StoredReceipt`] |
+//! | `i`, digest of an idempotency key or of an order's id | its [`StoredReceipt`], see also [`orders`] |
+//! | `U`, name of a user | the size of the user's orders |
+//! | `O`, hash of an order's id, inverted id of its saga | nothing |
+//! | `S`, inverted id of a saga | its [summary](summaries), after its records have expired |
 //! | `g`, inverted id of a saga, index of an entry | the saga's records in that entry, with its time |
 //! | `g`, inverted id of a saga, 255, name of a step | the result of that step at a keyspace |
 //! | `o`, inverted id of an unfinished saga | nothing |
 //! | `y`, a version | the receipt or the saga whose retention began then |
 //! | `h`, a version | the internal key of a forwarded write whose receipt was stored then |
-//! | `a`, a version, a key of this table | nothing: a [timer](timers) that has not started |
-//! | `b`, an age, a key of this table | nothing: a timer that ends at this age |
+//! | `a`, a version, a key of this table | a [timer](timers) that has not started |
+//! | `b`, an age, a key of this table | a timer that ends at this age |
 //! | `q`, the key of a value | the place of its timer |
 //! | `m` | the [`Membership`] in a cluster with several groups |
 //! | `t`, id of a commit that some participant has not acknowledged | its version |
@@ -41,8 +44,10 @@ mod journals;
 mod orders;
 mod outcomes;
 mod prepared;
+mod pruning;
 mod registry;
 mod sagas;
+mod summaries;
 mod timers;
 mod values;
 mod versions;
@@ -66,11 +71,14 @@ pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, Export
 pub use groups::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice, Ttls};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
-pub use orders::Order;
+pub use orders::{Order, Usage};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route, StoredReceipt};
 pub(crate) use prepared::LOCKS;
+pub use pruning::{Prune, Pruned};
 pub(crate) use sagas::Mark;
 pub use sagas::{History, Label};
+pub use summaries::SagaOrder;
+pub(crate) use summaries::{StepEnd, StepSummary, Summary};
 pub(crate) use timers::TIMER_INTERVAL;
 pub(crate) use values::View;
 pub use values::{LIST_BYTES_MAX, Visible};
@@ -200,6 +208,11 @@ pub enum Command {
         /// The command.
         command: RecoveryCommand,
     },
+    /// Removes some orders before the end of their retention.
+    PruneOrders {
+        /// The selection.
+        prune: Prune,
+    },
 }
 
 wire_format!(enum Command {
@@ -216,6 +229,7 @@ wire_format!(enum Command {
     11 => Groups { command },
     12 => Timed { timing, command },
     13 => Recovery { command },
+    14 => PruneOrders { prune },
 });
 
 impl Command {
@@ -262,6 +276,8 @@ pub enum Response {
     Expired(Option<Duration>),
     /// Response about groups. The error is a message for the operator.
     Groups(Result<(), LayoutError>),
+    /// Result of pruning orders.
+    Pruned(Pruned),
 }
 
 /// The replicated state of the keyspaces: the registry, the values on the log, and the journals of processes.
@@ -286,6 +302,7 @@ pub struct Keyspaces {
     recovery: Recovery,
     /// See [`Keyspaces::take_changed_keys`].
     changed_keys: ChangedKeys,
+    usage: Usage,
 }
 
 /// The keyspaces at one moment, on their way to another thread.
@@ -366,6 +383,7 @@ impl Keyspaces {
             transfer: Transfer::default(),
             recovery: Recovery::default(),
             changed_keys: ChangedKeys::default(),
+            usage: Usage::default(),
         };
         keyspaces.load_all()?;
         Ok(keyspaces)
@@ -407,6 +425,7 @@ impl Keyspaces {
                 response
             }
             Command::Expire { retention, elapsed } => self.expire(retention, elapsed).map(Response::Expired),
+            Command::PruneOrders { prune } => self.prune_orders(prune).map(Response::Pruned),
             command => self.apply_to_registry(index, command).map(Response::Registry),
         }
     }
@@ -489,11 +508,14 @@ impl DataModel for Keyspaces {
     type Response = Response;
 
     fn open(map: SharedMap) -> Result<Self, ModelError> {
-        Keyspaces::on(Table::open(map, PREFIX)?)
+        let mut keyspaces = Keyspaces::on(Table::open(map, PREFIX)?)?;
+        keyspaces.load_usage()?;
+        Ok(keyspaces)
     }
 
     fn reload(&mut self) -> Result<(), ModelError> {
         self.table.reload()?;
+        self.load_usage()?;
         self.load_all()
     }
 
@@ -505,6 +527,13 @@ impl DataModel for Keyspaces {
         match command {
             Command::Timed { .. } => None,
             Command::Process { step } => step.is_decodable().then_some(Versions::FIRST),
+            Command::Execute { once: Once::Key { key }, .. }
+            | Command::Abort { once: Once::Key { key }, .. }
+                if key.order_user().is_some() =>
+            {
+                Some(Versions::SECOND)
+            }
+            Command::PruneOrders { .. } => Some(Versions::SECOND),
             _ => Some(Versions::FIRST),
         }
     }

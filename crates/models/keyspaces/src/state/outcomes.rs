@@ -13,7 +13,8 @@
 //! one.
 
 use super::groups::{Budget, Changed};
-use super::{Elapsed, KeyspaceId, Keyspaces, Order, Version, decode, sagas};
+use super::orders::Record;
+use super::{Elapsed, KeyspaceId, Keyspaces, Label, Order, Version, decode, sagas, summaries};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -196,13 +197,18 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn stored_receipt(&self, id: &[u8]) -> Result<Option<StoredReceipt>, ModelError> {
-        self.table.get(&receipt_key(id))?.map(decode).transpose()
+        let record: Option<Record> = self.table.get(&receipt_key(id))?.map(decode).transpose()?;
+        Ok(record.map(|record| record.stored))
     }
 
     /// Stores a receipt that does not expire by itself.
     pub(super) fn put_receipt(&mut self, key: &IdempotencyKey, receipt: Receipt, result: Bytes) {
         let stored = StoredReceipt { request: key.request.clone(), receipt, result };
-        self.table.put(&receipt_key(&key.id), stored.to_bytes());
+        let record = Record { stored, user: key.order_user().map(str::to_owned) }.to_bytes();
+        match key.order_user() {
+            Some(user) => self.put_counted(&receipt_key(&key.id), record, user),
+            None => self.table.put(&receipt_key(&key.id), record),
+        }
     }
 
     /// Stores a receipt for the retention of outcomes, or until its internal key expires.
@@ -239,7 +245,7 @@ impl Keyspaces {
                     && let Some(Receipt::Transaction { outcome }) = self.receipt(&key)?
                     && outcome.txn.is_some_and(|txn| txns.contains(&txn))
                 {
-                    self.table.remove(&receipt_key(&key.id));
+                    self.remove_order(&receipt_key(&key.id))?;
                     self.table.remove(&place);
                 }
             }
@@ -254,7 +260,7 @@ impl Keyspaces {
     ) -> Result<Option<(KeptReceipt, usize)>, ModelError> {
         let Some(stored) = self.table.get(&receipt_key(&key.id))? else { return Ok(None) };
         let bytes = key.to_bytes().len() + stored.len();
-        let StoredReceipt { request, receipt, .. } = decode(stored)?;
+        let StoredReceipt { request, receipt, .. } = decode::<Record>(stored)?.stored;
         Ok(Some(((IdempotencyKey { request, ..key }, receipt), bytes)))
     }
 
@@ -319,13 +325,9 @@ impl Keyspaces {
         let (due, outcomes) =
             self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
         for (place, entry) in due {
-            let (subject, key) = match decode(entry)? {
-                Expiring::Receipt { key } => (receipt_key(&key.id), Some(key)),
-                Expiring::Saga { saga } => (sagas::prefix_of(saga), self.key_of_saga(saga)?),
-            };
-            match key.and_then(|key| key.order) {
-                Some(order) => self.start_timer(&subject, order.retention.saturating_sub(retention.outcomes)),
-                None => self.remove_outcome(&subject)?,
+            match decode(entry)? {
+                Expiring::Receipt { key } => self.expire_receipt(&key, retention.outcomes),
+                Expiring::Saga { saga } => self.expire_saga(saga, retention.outcomes)?,
             }
             self.table.remove(&place);
             self.clock.outcomes_swept = Version::in_key(&place, QUEUE.len());
@@ -338,17 +340,51 @@ impl Keyspaces {
         Ok([versions, outcomes, marks, internal, timers].into_iter().flatten().min())
     }
 
-    /// Removes a receipt or a saga, which `subject` names by its key in the table.
+    /// Removes an order, a summary or a saga, which `subject` names by its key in the table.
     pub(super) fn remove_outcome(&mut self, subject: &[u8]) -> Result<(), ModelError> {
-        let Some(saga) = sagas::with_prefix(subject) else {
-            self.table.remove(subject);
-            return Ok(());
-        };
-        self.clock.expired_saga = self.clock.expired_saga.max(saga);
-        if let Some(key) = self.key_of_saga(saga)? {
+        if let Some(saga) = summaries::with_key(subject) {
+            return self.remove_summary(saga);
+        }
+        let Some(saga) = sagas::with_prefix(subject) else { return self.remove_order(subject) };
+        if let Some(key) = self.plan_of_saga(saga)?.and_then(|plan| Label::of(&plan).key) {
             self.table.remove(&receipt_key(&key.id));
         }
-        self.remove_all(subject)
+        self.remove_history(saga)
+    }
+
+    /// Removes a receipt that was stored `age` ago, unless it is an order.
+    fn expire_receipt(&mut self, key: &IdempotencyKey, age: Duration) {
+        let subject = receipt_key(&key.id);
+        match &key.order {
+            Some(order) if order.user.is_some() => self.start_order_timer(&subject, order.retention, age),
+            Some(order) => self.start_timer(&subject, order.retention.saturating_sub(age)),
+            None => self.table.remove(&subject),
+        }
+    }
+
+    /// Removes the plan and the history of a saga that has ended `age` ago.
+    fn expire_saga(&mut self, saga: SagaId, age: Duration) -> Result<(), ModelError> {
+        let plan = self.plan_of_saga(saga)?;
+        if let Some(order) = plan.as_ref().and_then(Label::order_of) {
+            self.summarize(saga, &order, age)?;
+        }
+
+        let Some(key) = plan.and_then(|plan| Label::of(&plan).key) else { return self.remove_history(saga) };
+        match key.order {
+            // The order has its own timer.
+            Some(order) if order.user.is_some() => {}
+            Some(order) => {
+                self.start_timer(&sagas::prefix_of(saga), order.retention.saturating_sub(age));
+                return Ok(());
+            }
+            None => self.table.remove(&receipt_key(&key.id)),
+        }
+        self.remove_history(saga)
+    }
+
+    fn remove_history(&mut self, saga: SagaId) -> Result<(), ModelError> {
+        self.clock.expired_saga = self.clock.expired_saga.max(saga);
+        self.remove_all(&sagas::prefix_of(saga))
     }
 
     /// True if the next expiry must advance the clock.

@@ -4,15 +4,15 @@
 //! saga's history, and a new leader recovers from them. The orchestrator's journal has only the latest id
 //! and the clock. Keys contain the inverted id, so that scans find the newest saga first.
 
-use super::outcomes::{Expiring, IdempotencyKey, Receipt};
-use super::{Keyspaces, Version, decode};
+use super::outcomes::{Expiring, IdempotencyKey, Receipt, receipt_key};
+use super::{Keyspaces, SagaOrder, Version, decode};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use synod_protocols::commit::Refusal;
 use synod_protocols::log::Index;
 use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord};
-use synod_protocols::{Wire, wire_format};
+use synod_protocols::{DecodeError, Reader, Wire, wire_format};
 use synod_replica::WallTime;
 use synod_replica::model::ModelError;
 
@@ -47,14 +47,30 @@ impl Label {
     /// Returns the label of a plan, and the revision at which its user was created. That is 0 if it is
     /// unknown.
     pub fn with_owner(plan: &Plan) -> (Label, u64) {
-        let alone = Label::from_bytes(plan.label.clone()).map(|label| (label, 0));
-        alone.or_else(|_| Wire::from_bytes(plan.label.clone())).unwrap_or_default()
+        Label::decode_all(plan).map(|(label, user_created, _)| (label, user_created)).unwrap_or_default()
     }
 
-    /// Encodes the label with the revision at which its user was created. No user has one before cluster
-    /// version 4, whose members can read it.
-    pub fn encode(self, user_created: u64) -> Bytes {
-        if user_created == 0 { self.to_bytes() } else { (self, user_created).to_bytes() }
+    /// Returns the order in the label of a plan.
+    pub fn order_of(plan: &Plan) -> Option<SagaOrder> {
+        Label::decode_all(plan).ok()?.2
+    }
+
+    /// Encodes the label with the revision at which its user was created, and with its order. Only members of
+    /// cluster version 4 can read these, and no user has such a revision before.
+    pub fn encode(self, user_created: u64, order: Option<SagaOrder>) -> Bytes {
+        match order {
+            Some(order) => (self, user_created, order).to_bytes(),
+            None if user_created == 0 => self.to_bytes(),
+            None => (self, user_created).to_bytes(),
+        }
+    }
+
+    fn decode_all(plan: &Plan) -> Result<(Label, u64, Option<SagaOrder>), DecodeError> {
+        let input = &mut Reader::new(plan.label.clone());
+        let label = Label::decode(input)?;
+        let user_created = if input.remaining() > 0 { u64::decode(input)? } else { 0 };
+        let order = (input.remaining() > 0).then(|| SagaOrder::decode(input)).transpose()?;
+        Ok((label, user_created, order))
     }
 }
 
@@ -76,7 +92,7 @@ wire_format!(enum Mark { 1 => Acted { answer }, 2 => Refused { why }, 3 => Compe
 /// The records of a saga in their order, each with the time of its log entry.
 pub type History = Vec<(WallTime, SagaRecord)>;
 
-fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
+pub(super) fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
     [table, &(!saga.0).to_be_bytes()].concat()
 }
 
@@ -123,10 +139,16 @@ impl Keyspaces {
 
     /// Returns the time of a saga's first record, unless the saga is unknown or has expired.
     pub(crate) fn saga_began(&self, saga: SagaId) -> Result<Option<WallTime>, ModelError> {
+        Ok(self.first_entry(saga)?.map(|(time, _)| time))
+    }
+
+    /// Returns that time, with the size of the records in the same log entry.
+    pub(crate) fn first_entry(&self, saga: SagaId) -> Result<Option<(WallTime, usize)>, ModelError> {
         let prefix = saga_key(SAGAS, saga);
         let Some((_, entry)) = self.first(&prefix, &prefix)? else { return Ok(None) };
+        let size = entry.len();
         let (time, _): (u64, Vec<SagaRecord>) = decode(entry)?;
-        Ok(Some(WallTime(time)))
+        Ok(Some((WallTime(time), size)))
     }
 
     /// True if a saga without a history has had one. After a loss of the log's end, it may also have been
@@ -191,6 +213,7 @@ impl Keyspaces {
             if let SagaRecord::Began { plan, .. } = &record {
                 journal.push(SagaRecord::Counted { saga }.to_bytes());
                 self.table.put(&saga_key(OPEN, saga), Bytes::new());
+                Label::order_of(plan).into_iter().for_each(|order| self.index_saga(saga, &order));
                 Label::of(plan)
                     .key
                     .into_iter()
@@ -205,7 +228,11 @@ impl Keyspaces {
         }
         for (saga, records) in by_saga {
             let place = records_key(saga, index);
+            let has_ended = records.contains(&SagaRecord::Ended { saga });
             self.table.put(&place, (self.time.0, records).to_bytes());
+            if has_ended {
+                self.end_order(saga)?;
+            }
         }
         Ok(journal)
     }
@@ -248,11 +275,24 @@ impl Keyspaces {
         Ok(count)
     }
 
-    /// Returns the idempotency key or the order of a saga.
-    pub(super) fn key_of_saga(&self, saga: SagaId) -> Result<Option<IdempotencyKey>, ModelError> {
-        Ok(match self.saga_history(saga)?.first() {
-            Some((_, SagaRecord::Began { plan, .. })) => Label::of(plan).key,
+    /// Returns the plan of a saga, unless the saga is unknown or has expired.
+    pub(super) fn plan_of_saga(&self, saga: SagaId) -> Result<Option<Plan>, ModelError> {
+        let prefix = saga_key(SAGAS, saga);
+        let Some((_, entry)) = self.first(&prefix, &prefix)? else { return Ok(None) };
+        let (_, records): (u64, Vec<SagaRecord>) = decode(entry)?;
+        Ok(match records.into_iter().next() {
+            Some(SagaRecord::Began { plan, .. }) => Some(plan),
             _ => None,
         })
+    }
+
+    /// Begins the retention of the order of a saga that has ended.
+    fn end_order(&mut self, saga: SagaId) -> Result<(), ModelError> {
+        if let Some(key) = self.plan_of_saga(saga)?.and_then(|plan| Label::of(&plan).key)
+            && let Some(order) = key.order.filter(|order| order.user.is_some())
+        {
+            self.list_order_timer(&receipt_key(&key.id), order.retention);
+        }
+        Ok(())
     }
 }

@@ -6,16 +6,17 @@
 //! key therefore expires a little late, but never early.
 //!
 //! The TTL is a part of the value, so it is versioned, moved and backed up with it. Timers are not: each
-//! group starts a new one when it receives a value.
+//! group starts a new one when it receives a value. The timer of an order has the order's retention as its
+//! value, unless that is the default.
 
 use super::values::parse_value_key;
-use super::{Keyspaces, Version};
+use super::{Keyspaces, Order, Version, decode};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_protocols::commit::{Changes, Footprint, Item, KeyOp};
-use synod_protocols::wire_format;
+use synod_protocols::{Wire, wire_format};
 use synod_replica::model::ModelError;
 
 /// Minimum time between two entries for the sake of timers. It is their resolution.
@@ -43,6 +44,16 @@ pub(super) struct Timers {
 
 wire_format!(struct Timers { listed, running });
 
+/// A timer that has started.
+pub(super) struct RunningTimer {
+    /// Its own key in the table.
+    pub(super) place: Bytes,
+    /// The key that it removes.
+    pub(super) subject: Bytes,
+    /// Lower bound of the time since the end of its order. `None` for the timer of a value.
+    pub(super) order_age: Option<Duration>,
+}
+
 impl Keyspaces {
     /// Returns the time after the last expiry at which the next one has a timer to start or end.
     pub fn next_timer(&self) -> Option<Duration> {
@@ -60,20 +71,49 @@ impl Keyspaces {
         }
 
         if item.is_some_and(|item| item.ttl.is_some()) {
-            let version = self.version();
-            self.place_timer(stored, version.key(LISTED));
-            self.clock.timers.listed.get_or_insert(version.0);
-            self.store_clock();
+            self.list_timer(stored, Bytes::new());
         }
         Ok(())
     }
 
+    /// Lists the timer of an order that has just ended.
+    pub(super) fn list_order_timer(&mut self, subject: &[u8], retention: Duration) {
+        self.list_timer(subject, encode_retention(retention));
+    }
+
     /// Starts a timer for a key of the table. Only an expiry may call this, because the age is exact then.
     pub(super) fn start_timer(&mut self, subject: &[u8], time: Duration) {
-        let time = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let end = self.clock.age.micros.saturating_add(time);
-        self.place_timer(subject, Version(end).key(RUNNING));
-        self.clock.timers.running = Some(self.clock.timers.running.map_or(end, |first| first.min(end)));
+        self.run_timer(subject, time, Bytes::new());
+    }
+
+    /// Same as [`Keyspaces::start_timer`], for an order that has ended at least `age` ago.
+    pub(super) fn start_order_timer(&mut self, subject: &[u8], retention: Duration, age: Duration) {
+        self.run_timer(subject, retention.saturating_sub(age), encode_retention(retention));
+    }
+
+    /// Returns up to `max` running timers, from the place `from` on.
+    pub(super) fn running_timers(&self, from: &[u8], max: usize) -> Result<Vec<RunningTimer>, ModelError> {
+        let Some(first) = self.clock.timers.running else { return Ok(Vec::new()) };
+        let mut pairs = Vec::new();
+        self.table.scan_from(RUNNING, from.max(&Version(first).key(RUNNING)), &mut |place, value| {
+            pairs.push((place, value.clone()));
+            if pairs.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+
+        let describe = |(place, value): (Bytes, Bytes)| {
+            let left = Version::in_key(&place, RUNNING.len()).0.saturating_sub(self.clock.age.micros);
+            let age = decode_retention(value)?.saturating_sub(Duration::from_micros(left));
+            let subject = place.slice(PLACE_BYTES..);
+            Ok(RunningTimer { order_age: (!is_value(&subject)).then_some(age), place, subject })
+        };
+        pairs.into_iter().map(describe).collect()
+    }
+
+    /// Moves the beginning of the running timers past those that were removed.
+    pub(super) fn skip_removed_timers(&mut self) -> Result<(), ModelError> {
+        let first = self.running_timers(b"", 1)?.pop();
+        self.clock.timers.running = first.map(|timer| Version::in_key(&timer.place, RUNNING.len()).0);
+        Ok(())
     }
 
     /// Starts and ends some timers. Returns true if more are due.
@@ -81,7 +121,11 @@ impl Keyspaces {
         let (listed, next) = self.take_timers(LISTED, self.clock.timers.listed, u64::MAX)?;
         self.clock.timers.listed = next;
         for (stored, ttl) in listed {
-            ttl.into_iter().for_each(|ttl| self.start_timer(&stored, ttl));
+            match ttl {
+                Some(ttl) if is_value(&stored) => self.start_timer(&stored, ttl),
+                Some(retention) => self.start_order_timer(&stored, retention, Duration::ZERO),
+                None => {}
+            }
         }
 
         let (ended, next) = self.take_timers(RUNNING, self.clock.timers.running, self.clock.age.micros)?;
@@ -116,15 +160,29 @@ impl Keyspaces {
         Ok(self.next_timer() == Some(Duration::ZERO))
     }
 
-    fn place_timer(&mut self, subject: &[u8], place: Vec<u8>) {
-        self.table.put(&[&place[..], subject].concat(), Bytes::new());
+    fn list_timer(&mut self, subject: &[u8], value: Bytes) {
+        let version = self.version();
+        self.place_timer(subject, version.key(LISTED), value);
+        self.clock.timers.listed.get_or_insert(version.0);
+        self.store_clock();
+    }
+
+    fn run_timer(&mut self, subject: &[u8], time: Duration, value: Bytes) {
+        let time = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let end = self.clock.age.micros.saturating_add(time);
+        self.place_timer(subject, Version(end).key(RUNNING), value);
+        self.clock.timers.running = Some(self.clock.timers.running.map_or(end, |first| first.min(end)));
+    }
+
+    fn place_timer(&mut self, subject: &[u8], place: Vec<u8>, value: Bytes) {
+        self.table.put(&[&place[..], subject].concat(), value);
         if is_value(subject) {
             self.table.put(&[PLACES, subject].concat(), place.into());
         }
     }
 
     /// Removes the first timers of a queue, from the position `first` up to `last`. Returns their subjects
-    /// with the TTLs of those that are values, and the position of the next timer.
+    /// with their TTLs or retentions, and the position of the next timer.
     #[expect(clippy::type_complexity, reason = "a list of pairs, and a position")]
     fn take_timers(
         &mut self,
@@ -135,21 +193,21 @@ impl Keyspaces {
         let Some(from) = first.filter(|first| *first <= last) else { return Ok((Vec::new(), first)) };
         let position = |timer: &Bytes| Version::in_key(timer, queue.len()).0;
         let mut timers = Vec::new();
-        self.table.scan_from(queue, &Version(from).key(queue), &mut |timer, _| {
+        self.table.scan_from(queue, &Version(from).key(queue), &mut |timer, value| {
             let is_taken = timers.len() < TIMERS_MAX && position(&timer) <= last;
-            timers.push((timer, is_taken));
+            timers.push((timer, value.clone(), is_taken));
             if is_taken { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
 
         let mut taken = Vec::new();
         let mut bytes = 0;
-        for (timer, is_taken) in timers {
+        for (timer, value, is_taken) in timers {
             if !is_taken || bytes >= VALUE_BYTES_MAX {
                 return Ok((taken, Some(position(&timer))));
             }
             let subject = timer.slice(PLACE_BYTES..);
             self.table.remove(&timer);
-            let mut ttl = None;
+            let mut ttl = Some(decode_retention(value)?);
             if is_value(&subject) {
                 self.table.remove(&[PLACES, &subject].concat());
                 let (space, key) = parse_value_key(&subject);
@@ -161,6 +219,15 @@ impl Keyspaces {
         }
         Ok((taken, None))
     }
+}
+
+fn encode_retention(retention: Duration) -> Bytes {
+    if retention == Order::DEFAULT_RETENTION { Bytes::new() } else { retention.to_bytes() }
+}
+
+/// A timer of cluster version 3 has no value either. Its order may have a longer retention, and be older.
+fn decode_retention(value: Bytes) -> Result<Duration, ModelError> {
+    if value.is_empty() { Ok(Order::DEFAULT_RETENTION) } else { decode(value) }
 }
 
 fn is_value(subject: &[u8]) -> bool {

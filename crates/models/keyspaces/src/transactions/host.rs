@@ -546,6 +546,8 @@ impl TransactionHost {
             waiting: self.queue.waiting_count(),
             transactions: in_doubt.len() + self.processes.coordinator().map_or(0, Coordinator::open),
             move_wait: self.groups.move_wait(),
+            stuck_saga: orchestrator.and_then(saga::Orchestrator::first_stuck),
+            elapsed: self.expiry.elapsed(now),
             oldest: now.since(since.unwrap_or(now)),
         }
     }

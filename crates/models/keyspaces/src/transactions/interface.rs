@@ -332,6 +332,10 @@ pub struct Stats {
     pub oldest: Duration,
     /// The reason why the move of one of this group's ranges waits.
     pub move_wait: Option<MoveWait>,
+    /// The oldest saga that needs an operator.
+    pub stuck_saga: Option<SagaId>,
+    /// See [`Prune::elapsed`](crate::Prune::elapsed).
+    pub elapsed: Option<crate::Elapsed>,
 }
 
 /// The result of a transaction.

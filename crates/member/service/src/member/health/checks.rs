@@ -45,6 +45,7 @@ pub(super) fn check(facts: &Facts) -> Found {
     check_ports(&facts.host.exposure, facts.lacks_authentication, &mut found);
     found.extend(check_backups(&facts.backups, facts.clock.time));
     check_transactions(&facts.work, &mut found);
+    check_sagas(&facts.work, &mut found);
     check_groups(&facts.work, &mut found);
     found.extend(check_recovery(&facts.work));
     // A member that is behind may only lack the entry that has finalized the upgrade.
@@ -129,6 +130,7 @@ fn check_shares(facts: &Facts, found: &mut Found) {
         format!("Of {}, {} holds {held} of {capacity}.", it.resource, it.holder)
     };
     let (full, shared): (Vec<_>, Vec<_>) = facts.quotas.iter().cloned().partition(|it| it.is_full);
+    found.extend(facts.work.orders.as_ref().map(|it| (ORDERS_FILLING, describe(it))));
     for (kind, resources) in
         [(LIMIT_EXHAUSTED, &full), (SHARE_EXHAUSTED, &shared), (MEMBER_SHARE_EXHAUSTED, &facts.own_resources)]
     {
@@ -211,14 +213,6 @@ fn check_transactions(work: &WorkFacts, found: &mut Found) {
         let names = work.lacking_credentials.join(", ");
         found.push((CREDENTIALS_MISSING, format!("Since the restore, nothing is sent to: {names}.")));
     }
-    let stuck = work.unfinished.services.iter().filter(|(_, load)| load.stuck > 0);
-    let stuck = Vec::from_iter(stuck.map(|(service, load)| format!("{} at `{service}`", load.stuck)));
-    if !stuck.is_empty() {
-        found.push((
-            SAGA_STUCK,
-            format!("Steps that can neither finish nor be given up: {}.", stuck.join(", ")),
-        ));
-    }
     if work.unfinished.oldest > TRANSACTION_AGE_MAX {
         found
             .push((TRANSACTION_STUCK, format!("It has been open for {}.", duration(work.unfinished.oldest))));
@@ -227,6 +221,26 @@ fn check_transactions(work: &WorkFacts, found: &mut Found) {
         let evidence =
             format!("Branches with the wrong outcome in the last hour: {}.", work.heuristic_damage);
         found.push((TRANSACTION_DAMAGED, evidence));
+    }
+}
+
+/// The console turns the commands in this evidence into links.
+fn check_sagas(work: &WorkFacts, found: &mut Found) {
+    let stuck = work.unfinished.services.iter().filter(|(_, load)| load.stuck > 0);
+    let stuck = Vec::from_iter(stuck.map(|(service, load)| format!("{} at `{service}`", load.stuck)));
+    if !stuck.is_empty() {
+        let oldest =
+            work.unfinished.stuck_saga.map(|saga| format!("`synod saga show {saga}` shows the oldest. "));
+        let steps = format!("Steps that can neither finish nor be given up: {}.", stuck.join(", "));
+        found.push((SAGA_STUCK, oldest.unwrap_or_default() + &steps));
+    }
+
+    let describe = |(service, limit): &(String, synod_keyspaces::Limit)| {
+        let command = format!("synod saga list --state open --service {service}");
+        format!("`{service}` has reached `{}`: see `{command}`.", limit.name())
+    };
+    if !work.full_services.is_empty() {
+        found.push((SAGA_LIMIT, Vec::from_iter(work.full_services.iter().map(describe)).join(" ")));
     }
 }
 
@@ -327,6 +341,8 @@ mod tests {
         expect(SAGA_STUCK, |it| {
             it.work.unfinished.services.push(("a".into(), Load { stuck: 1, ..Load::default() }))
         });
+        expect(SAGA_LIMIT, |it| it.work.full_services.push(("a".into(), synod_keyspaces::Limit::Sagas)));
+        expect(ORDERS_FILLING, |it| it.work.orders = Some(exhaustion(false)));
         expect(CREDENTIALS_MISSING, |it| it.work.lacking_credentials.push("bank".into()));
         expect(TRANSACTION_STUCK, |it| it.work.unfinished.oldest = DAY);
         expect(TRANSACTION_DAMAGED, |it| it.work.heuristic_damage = 1);

@@ -10,8 +10,8 @@ use crate::member::{Context, SpaceLimit, upgrade};
 use core::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
-use synod_keyspaces::GroupState;
 use synod_keyspaces::transactions::Stats;
+use synod_keyspaces::{GroupState, Limit};
 use synod_replica::Readiness;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -158,6 +158,9 @@ pub(super) struct BackupFacts {
 pub(super) struct WorkFacts {
     /// Empty except on the leader.
     pub unfinished: Stats,
+    /// The services at which new sagas are refused, each with the limit that it has reached.
+    pub full_services: Vec<(String, Limit)>,
+    pub orders: Option<Exhaustion>,
     /// Wrong heuristic decisions of the last hour.
     pub heuristic_damage: u64,
     /// Undone moves of the last 15 minutes.
@@ -303,6 +306,8 @@ impl Collector {
         let is_same_move = std::mem::replace(&mut self.moving, moving) == moving && moving.is_some();
         WorkFacts {
             move_waits_for: self.move_wait.follow(cx.now, is_same_move && unfinished.move_wait.is_some()),
+            full_services: full_services(cx, &unfinished),
+            orders: cx.order_exhaustion(),
             unfinished,
             heuristic_damage: self.heuristic_damage.follow(cx.now, 60 * MINUTE, counters.heuristic_damage),
             moves_undone: self.moves_undone.follow(cx.now, 15 * MINUTE, counters.moves_undone),
@@ -328,6 +333,16 @@ fn clock(cx: &Context<'_>) -> ClockFacts {
     let correction_us = sample.reading.wall_us as i64 - clock.time(sample.asked).as_micros() as i64;
     let ahead_us = if is_wrong { correction_us } else { clock.difference_us() };
     ClockFacts { time: cx.wall_time(), is_wrong, ahead_us, error_us_max }
+}
+
+fn full_services(cx: &Context<'_>, unfinished: &Stats) -> Vec<(String, Limit)> {
+    let limits = cx.config.transactions.limits;
+    let reached = unfinished.services.iter().filter_map(|(service, load)| {
+        let is_at_quota = load.bytes as u64 >= limits.saga_bytes_max;
+        let limit = if is_at_quota { Limit::SagaQuota } else { Limit::Sagas };
+        (is_at_quota || load.sagas >= limits.sagas_max).then(|| (service.clone(), limit))
+    });
+    reached.collect()
 }
 
 fn lacking_credentials(cx: &Context<'_>) -> Vec<String> {

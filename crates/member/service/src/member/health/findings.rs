@@ -271,12 +271,27 @@ kinds! {
         title: "A transaction does not end, and holds its locks",
         remedy: "Run `synod txn list --state open` to find the participant that it waits for.",
     }
+    SAGA_LIMIT {
+        code: "saga-limit",
+        severity: Warning,
+        title: "New sagas are refused, because too many are open",
+        remedy: "Find out what the open ones wait for. Repair the service, approve or cancel them, or raise \
+            the limit.",
+    }
     SAGA_STUCK {
         code: "saga-stuck",
         severity: Warning,
         title: "Sagas are stuck",
         remedy: "Run `synod saga list --state stuck`. Repair the service and retry the steps, or resolve \
             them.",
+    }
+    ORDERS_FILLING {
+        code: "orders-filling",
+        severity: Warning,
+        title: "A user's orders have used up most of their room",
+        remedy: "At three quarters of the room, that user's new orders are refused. Enlarge the disk or the \
+            quota, or give new orders a shorter retention. To remove old ones, read `synod space \
+            prune-orders --help`.",
     }
     DISK_FILLING {
         code: "disk-filling",

@@ -59,6 +59,9 @@ impl DiskMonitor {
         let before = maintenance.disk;
         let disk = before.after(measured, &self.limits);
         maintenance.disk = disk;
+        let reusable = cx.replica.machine().keyspaces().order_usage().total() + measured.dead_bytes;
+        maintenance.order_capacity =
+            disk.shortage().is_none().then(|| disk.room_bytes().saturating_add(reusable));
         maintenance.follow(cx.config.id, cx.replica);
         if maintenance.space_limit.is_some() {
             let count = |records: Records, holder: &[String]| records.count(holder, cx.replica.machine());

@@ -4,6 +4,7 @@ mod allowance;
 mod backups;
 mod compaction;
 mod disk;
+mod orders;
 mod space;
 mod sweep;
 
@@ -71,6 +72,9 @@ pub struct Maintenance {
     /// Results of the scheduled backups.
     pub backups: BackupStats,
     allowance: Allowance,
+    /// Size that all orders could reach according to that measurement, in bytes. `None` during a shortage,
+    /// for which the alarms decide.
+    order_capacity: Option<u64>,
     storage: StorageStatus,
     space_limit: Option<SpaceLimit>,
 }

@@ -56,6 +56,11 @@ impl Expiry {
         self.observed = self.observed.filter(|(known, _)| *known == age).or(Some((age, now)));
     }
 
+    /// Returns the time since the state's age has last advanced.
+    pub(super) fn elapsed(&self, now: Time) -> Option<Elapsed> {
+        self.observed.map(|(age, since)| Elapsed::new(age, now.since(since)))
+    }
+
     /// Returns an expiry if one must be proposed now.
     pub(super) fn poll(&mut self, now: Time, state: &Keyspaces) -> Option<Command> {
         let (age, since) = self.observed?;

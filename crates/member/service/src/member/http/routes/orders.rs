@@ -8,20 +8,25 @@ use super::prelude::*;
 use super::transactions::describe_outcome;
 use crate::member::http::permissions::Keys;
 use crate::member::http::request::digest;
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
-use synod_api::orders::{self as api, OrderRequest};
+use synod_api::orders::{self as api, OrderRequest, OrdersPruned, PruneOrders};
 use synod_auth::PermissionType;
 use synod_keyspaces::transactions::ops::TTL_MAX;
-use synod_keyspaces::transactions::{HostError, participant_name, participant_names};
-use synod_keyspaces::{GroupId, IdempotencyKey, KeyspaceId, Limit, Order, Receipt, StoredReceipt};
+use synod_keyspaces::transactions::{HostError, SagaStatus, participant_name, participant_names};
+use synod_keyspaces::{
+    GroupId, IdempotencyKey, KeyspaceId, Limit, Order, Prune, Receipt, SagaOrder, StoredReceipt,
+};
 use synod_protocols::NodeId;
 use synod_protocols::commit::AbortReason;
-use synod_protocols::saga::SagaRecord;
+use synod_replica::Versions;
 
-/// Default and minimum time for which an order is kept after its end.
-const RETENTION_MIN: Duration = Duration::from_secs(30 * 86_400);
+/// Minimum time for which an order is kept after its end. It outlasts the retries within a client's call,
+/// with the default timeout.
+const RETENTION_MIN: Duration = Duration::from_secs(60);
 /// Maximum length of an id and of a fingerprint, in bytes.
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a result as JSON, in bytes.
@@ -43,6 +48,40 @@ routes!(
         let id = stored_id(cx.user(), &cx.segment(&ID));
         let settled = cx.coordinate(requests::settle(id)).map(|_, settled| Ok(settled?))?;
         settled.then_read(|cx| Ok(find(cx, &cx.segment(&ID))?.map(|(_, stored)| stored)))?.then(describe)
+    }
+
+    /// Prune orders
+    ///
+    /// Removes finished orders before the end of their retention. **A retry of a pruned order runs its work
+    /// again.** One request examines a few hundred orders, so repeat it with `after` while there is a `next`.
+    #[route(
+        "POST /v1/orders/prune",
+        Access::Admin,
+        leader_only,
+        without_space,
+        example(r#"{"older-than-ms":604800000,"i-know-that-retries-run-again":true}"#)
+    )]
+    fn prune(cx: &mut Context<'_, '_>, body: &PruneOrders) -> Handled<OrdersPruned> {
+        if !body.i_know_that_retries_run_again {
+            let why = "a retry of a pruned order runs its work again: if no client can retry orders of this \
+                       age any more, set `i-know-that-retries-run-again` to true";
+            return Err(invalid(why).into());
+        }
+        require_upgrade(cx, "pruning")?;
+        let from = BASE64_URL_SAFE_NO_PAD.decode(body.after.as_deref().unwrap_or_default());
+        let from = Bytes::from(from.map_err(|_| ApiError::malformed("`after` is invalid: send a `next`"))?);
+        let older_than = Duration::from_millis(body.older_than_ms);
+        let user = body.user.clone();
+
+        cx.coordinate(requests::stats(false))
+            .then(move |cx, stats| {
+                let elapsed = stats?.elapsed.filter(|_| from.is_empty());
+                Ok(cx.ask_replica(requests::prune_orders(Prune { older_than, user, from, elapsed })))
+            })?
+            .map(|_, pruned| {
+                let next = pruned.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next));
+                Ok(OrdersPruned { pruned: pruned.orders, next })
+            })
     }
 );
 
@@ -85,9 +124,12 @@ pub(super) fn key_of(
         return Err(invalid(why));
     }
 
-    let retention = retention_ms.map_or(RETENTION_MIN, Duration::from_millis);
+    let retention = retention_ms.map_or(Order::DEFAULT_RETENTION, Duration::from_millis);
     if !(RETENTION_MIN..=TTL_MAX).contains(&retention) {
-        return Err(invalid("the retention of the order is out of range: use 30 days to 100 years"));
+        return Err(invalid("the retention of the order is out of range: use 1 minute to 100 years"));
+    }
+    if retention < Order::DEFAULT_RETENTION {
+        require_upgrade(cx, "a retention below 30 days")?;
     }
     let result = result.as_ref().map(Value::to_string).unwrap_or_default();
     if result.len() > RESULT_BYTES_MAX {
@@ -105,8 +147,43 @@ pub(super) fn key_of(
         Some(_) => return Err(failure(HostError::KeyReused, true)),
         None => IdempotencyKey::new(stored_id(cx.user(), id), owned(cx.user_created(), fingerprint)),
     };
-    key.order = Some(Box::new(Order::new(retention, result.into())));
+    let mut terms = Order::new(retention, result.into());
+    terms.user = is_upgraded(cx).then(|| cx.user().to_owned());
+    key.order = Some(Box::new(terms));
     Ok(Some(key))
+}
+
+/// Returns an order that [`key_of`] has accepted, for the label of its saga.
+pub(super) fn for_label(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -> Option<SagaOrder> {
+    order.filter(|_| is_upgraded(cx)).map(|order| SagaOrder {
+        id: order.id.clone(),
+        retention: order.retention_ms.map_or(Order::DEFAULT_RETENTION, Duration::from_millis),
+    })
+}
+
+/// Refuses a new order if the user's orders have used up their share of the disk.
+pub(super) fn require_room(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -> Result<(), ApiError> {
+    if order.is_none() || cx.has_room_for_order(cx.user()) {
+        return Ok(());
+    }
+    let why = "this user's orders have used up their share of the disk, so nothing was done: ask an \
+               operator to run `synod status`";
+    Err(ApiError::new(StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull, why))
+}
+
+/// Returns the ids under which the present users would store an order.
+pub(super) fn ids_of_all_users(cx: &Context<'_, '_>, id: &str) -> Vec<Bytes> {
+    let users = cx.state().users().users().into_iter().chain([String::new()]);
+    users.map(|user| stored_id(&user, id)).collect()
+}
+
+fn is_upgraded(cx: &Context<'_, '_>) -> bool {
+    cx.replica.version() >= Versions::SECOND
+}
+
+fn require_upgrade(cx: &Context<'_, '_>, feature: &str) -> Result<(), ApiError> {
+    let why = format!("{feature} needs the formats of this release: finish the upgrade, see `synod status`");
+    if is_upgraded(cx) { Ok(()) } else { Err(unavailable(ErrorCode::Busy, why)) }
 }
 
 /// Returns the fingerprint of an order's first request.
@@ -177,10 +254,10 @@ fn participants_of(cx: &Context<'_, '_>, receipt: &Receipt) -> Result<Vec<NodeId
             Err(AbortReason::No { participant, .. }) => vec![*participant],
             Err(_) => Vec::new(),
         },
-        Receipt::Saga { saga } => match cx.state().keyspaces().saga_history(*saga)?.first() {
-            Some((_, SagaRecord::Began { plan, .. })) => plan.steps.iter().map(|step| step.service).collect(),
-            _ => Vec::new(),
-        },
+        Receipt::Saga { saga } => {
+            let steps = SagaStatus::read(cx.state().keyspaces(), *saga)?.into_iter().flat_map(|it| it.steps);
+            steps.filter_map(|step| step.service_id).collect()
+        }
         Receipt::OtherRequest => Vec::new(),
     })
 }

@@ -76,6 +76,7 @@ routes!(
         };
         if transaction.adds_data(cx.state().registry()) && stored_order(cx)?.is_none() {
             cx.require_space(Growth::Data)?;
+            orders::require_room(cx, body.order.as_ref())?;
         }
 
         body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));

@@ -4,8 +4,8 @@
 //! not count.
 
 use super::super::prelude::*;
+use super::status::planned;
 use crate::member::http::request::digest;
-use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use synod_api::sagas::{Operand as KeyOrValue, Piece, Step, StepOperation, Work};
@@ -30,26 +30,9 @@ pub(super) fn is_plan_of(cx: &Context<'_, '_>, saga: SagaId, steps: &[Step]) -> 
         let registered = participant_names(cx.state().registry()).find(|(id, _)| *id == stored.service);
         // The name of a service is forgotten when it is removed.
         let requested = || steps.iter().find(|step| step.name == stored.name).map(|step| &*step.service);
-        Step {
-            name: stored.name.clone(),
-            service: registered.map(|(_, name)| name).or_else(requested).unwrap_or_default().to_owned(),
-            action: stored_work(&stored.action),
-            compensation: stored.compensation.as_ref().map(stored_work),
-            after: stored.after.clone(),
-            pivot: stored.is_pivot,
-            waits_for_person: stored.waits_for_person,
-            ..Step::default()
-        }
+        planned(stored, registered.map(|(_, name)| name).or_else(requested).unwrap_or_default())
     };
     Ok(of(&Vec::from_iter(plan.steps.iter().map(restore))) == of(steps))
-}
-
-/// The work of a keyspace is stored as the list of its operations.
-fn stored_work(work: &Bytes) -> Value {
-    match serde_json::from_slice(work).unwrap_or_default() {
-        Value::Array(ops) => json!({"ops": ops}),
-        work => work,
-    }
 }
 
 fn normal_step(step: &Step) -> Value {

@@ -2,11 +2,11 @@
 
 mod fingerprint;
 mod plan;
+mod status;
 
 use super::orders;
 use super::prelude::*;
 use crate::member::http::permissions::denied;
-use crate::member::reads::Reader;
 use crate::member::transactions::registration;
 use crate::member::transactions::service_work::{
     DEPTH_MAX, OUTPUT_BYTES_MAX, StepKey, acted, is_too_deep, parse_key,
@@ -17,10 +17,7 @@ use std::time::Duration;
 use synod_api::orders::OrderRequest;
 use synod_api::sagas::{self as api, ResolveStep, Saga, SagaAccepted, SagaPage, StepResult};
 use synod_auth::PermissionType;
-use synod_keyspaces::transactions::{
-    HostError, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus, cluster_in_keys,
-    outputs,
-};
+use synod_keyspaces::transactions::{HostError, SagaRequest, SagaStatus, cluster_in_keys};
 use synod_keyspaces::{IdempotencyKey, Limit, Receipt};
 use synod_protocols::NodeId;
 use synod_protocols::commit::one_line;
@@ -38,16 +35,6 @@ const STEP: Parameter = Parameter::path("step", "Name of the step.", "give");
 const WAIT: Parameter =
     Parameter::query("wait", "Time to wait for the saga's end, such as 500ms or 30s. At most 1m is used.")
         .example("1s");
-const STATE: Parameter = Parameter::query(
-    "state",
-    "`open` selects all that have not ended, and `stuck` those that need an operator.",
-)
-.format(Format::OneOf(&SAGA_FILTERS))
-.example("open");
-const NAME: Parameter = Parameter::query("name", "Name of the sagas.").example("transfer");
-const USER: Parameter = Parameter::query("user", "User who started them.").example("ann");
-const SERVICE: Parameter = Parameter::query("service", "Service of one of their steps.").example("bank1");
-const LIMIT: Parameter = Parameter::limit(100, 1_000);
 
 routes!(
     /// Start a saga
@@ -76,6 +63,7 @@ routes!(
         }
         if body.order.is_some() {
             cx.require_space(Growth::Data)?;
+            orders::require_room(cx, body.order.as_ref())?;
         }
         let plan = plan::of_request(cx, body, key)?;
         body.steps.iter().for_each(|step| cx.note_history_gap(&step.service));
@@ -85,7 +73,8 @@ routes!(
     /// Show a saga, or wait for its end
     ///
     /// With `wait`, the response comes when the saga has ended or the time is up, so check `state`.
-    /// A finished saga is kept for `outcome-retention` or as long as its order, and then gets 410.
+    /// A finished saga is kept for `outcome-retention`, and then gets 410. If it has an order, only its plan
+    /// and its history expire then, and the rest is kept as long as the order.
     #[route(
         "GET /v1/sagas/{id}",
         Access::Any(Scope::Sagas),
@@ -96,7 +85,7 @@ routes!(
     fn show(cx: &mut Context<'_, '_>) -> Handled<Saga> {
         let id = parse_id(&cx.segment(&ID))?;
         let wait = cx.query(&WAIT).map(parse_wait).transpose()?.unwrap_or_default();
-        let saga = describe_with_history(cx, id)?;
+        let saga = status::in_full(cx, id)?;
         if wait.is_zero() || saga.state.has_ended() {
             return done(saga);
         }
@@ -106,42 +95,16 @@ routes!(
             Ok(cx.state().keyspaces().saga_below(SagaId(id.0 + 1), true)? != Some(id))
         };
         Wait::until(cx.end_of_wait(wait), WAIT_POLL, has_ended)
-            .then_read(move |cx| Ok(describe_with_history(cx, id)?))
+            .then_read(move |cx| Ok(status::in_full(cx, id)?))
     }
 
     /// List sagas
     ///
-    /// Without the permission to read sagas, it lists only those of the same user.
-    #[route(
-        "GET /v1/sagas",
-        Access::Any(Scope::Sagas),
-        linearizable,
-        parameters(&[STATE, NAME, USER, SERVICE, AFTER, LIMIT])
-    )]
+    /// Without the permission to read sagas, it lists only those of the same user. A saga whose history has
+    /// expired is found only by `order-id`.
+    #[route("GET /v1/sagas", Access::Any(Scope::Sagas), linearizable, parameters(status::SEARCH))]
     fn list(cx: &mut Context<'_, '_>) -> Handled<SagaPage> {
-        let [state, name, user, service] = [STATE, NAME, USER, SERVICE].map(|it| cx.query(&it));
-        if state.is_some_and(|state| !SAGA_FILTERS.contains(&state)) {
-            let why = format!("the state is invalid: use one of {}", SAGA_FILTERS.join(", "));
-            return Err(ApiError::malformed(why).into());
-        }
-        let limit = cx.limit(&LIMIT)?;
-        let below = cx.query(&AFTER).map_or(Ok(SagaId(u64::MAX)), parse_id)?;
-        let own = (!may_read_all(cx)).then(|| cx.user());
-        // The field `next` would reveal the sagas of others.
-        if user.zip(own).is_some_and(|(user, own)| user != own) {
-            return Err(denied("a permission `sagas` for reading").into());
-        }
-
-        let [state, name, user, service] =
-            [state, name, user.or(own), service].map(|it| it.map(String::from));
-        let filter = SagaFilter { state, name, user, service };
-        let mut reader = Reader::default();
-        Ok(Wait::new(move |cx| {
-            let filter = filter.clone();
-            let (sagas, next) = ready!(reader.read_keyspaces(cx, move |it| filter.page(it, below, limit)))?;
-            let sagas = sagas.into_iter().filter(|saga| is_visible(cx, saga)).map(describe).collect();
-            Poll::Ready(Ok(SagaPage { sagas, more: next.is_some(), next: next.map(|next| next.to_string()) }))
-        }))
+        status::search(cx)
     }
 
     /// Cancel a saga
@@ -349,7 +312,8 @@ fn parse_id(id: &str) -> Result<SagaId, ApiError> {
     let number = id.strip_prefix('s').and_then(|number| number.parse().ok());
     number.map(SagaId).ok_or_else(|| {
         let id: String = id.chars().take(80).collect();
-        ApiError::malformed(format!("`{id}` is not a saga id: ids look like s7"))
+        let advice = "ids look like s7, and `synod saga list --order-id` finds that of an order";
+        ApiError::malformed(format!("`{id}` is not a saga id: {advice}"))
     })
 }
 
@@ -398,35 +362,4 @@ fn failure(refusal: Refusal) -> ApiError {
             "this member does not know the running sagas: use another member",
         ),
     }
-}
-
-fn describe_with_history(cx: &Context<'_, '_>, id: SagaId) -> Result<Saga, ApiError> {
-    let saga = Some(find(cx, id)?).filter(|saga| is_visible(cx, saga)).ok_or_else(|| unknown(id))?;
-    Ok(Saga { history: saga.history.iter().cloned().map(describe_event).collect(), ..describe(saga) })
-}
-
-fn describe(saga: SagaStatus) -> Saga {
-    Saga {
-        saga: saga.saga.to_string(),
-        began_ms: saga.history.first().map_or(0, |event| event.time.0),
-        ended_ms: saga.history.last().filter(|_| !saga.is_open()).map(|event| event.time.0),
-        name: saga.label.name,
-        state: in_api(saga.state),
-        why: saga.why,
-        stuck: saga.is_stuck,
-        restored: saga.is_suspended,
-        user: Some(saga.label.user).filter(|user| !user.is_empty()),
-        steps: saga.steps.into_iter().map(describe_step).collect(),
-        history: Vec::new(),
-    }
-}
-
-fn describe_step(step: StepStatus) -> api::StepStatus {
-    let StepStatus { name, service, state, after, output, attempts, error } = step;
-    let output = output.map(|output| outputs::readable(&output));
-    api::StepStatus { name, service, state: in_api(state), after, attempts, error, output }
-}
-
-fn describe_event(SagaEvent { time, event, step, attempt, status, user, why }: SagaEvent) -> api::SagaEvent {
-    api::SagaEvent { time_ms: time.0, event: event.to_owned(), step, attempt, status, user, why }
 }

@@ -1,5 +1,6 @@
 //! The plan in a request to begin a saga: its permissions and its validation.
 
+use super::super::orders;
 use super::super::prelude::*;
 use crate::member::http::permissions::{Keys, access_of};
 use crate::member::transactions::{registration, service_work};
@@ -42,7 +43,7 @@ pub(super) fn of_request(
     }
     let steps = request.steps.iter().map(|step| convert(cx, step)).collect::<Result<_, _>>()?;
     check_references(&request.steps)?;
-    Ok(Plan { steps, label: label.encode(cx.user_created()) })
+    Ok(Plan { steps, label: label.encode(cx.user_created(), orders::for_label(cx, request.order.as_ref())) })
 }
 
 /// Bounds the work of the later checks, and a step's input, which has an output for each name in `after`.
