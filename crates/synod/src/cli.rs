@@ -154,7 +154,7 @@ pub enum Command {
     /// Transfer leadership to another member
     #[command(after_help = move_leader::EXAMPLE)]
     MoveLeader(move_leader::MoveLeader),
-    /// Compact history, defragment members and disarm space alarms
+    /// Compact history, prune orders, defragment members and disarm space alarms
     #[command(subcommand, after_help = space::EXAMPLE)]
     Space(space::SpaceCommand),
     /// Run, inspect and resolve transactions across keyspaces and databases

@@ -527,18 +527,23 @@ fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
 
 /// Asks the user to type the transaction's id. Fails without a terminal, or if the text differs.
 pub fn confirm(id: &str) -> Result<(), Failure> {
+    confirm_with(id, "its id")
+}
+
+/// Same as [`confirm`], for any word. `name` describes it to the user.
+pub fn confirm_with(word: &str, name: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
             "Standard input is not a terminal, so you cannot confirm. Add --yes to proceed without asking."
                 .into(),
         ));
     }
-    eprint!("To proceed, type its id: ");
+    eprint!("To proceed, type {name}: ");
     let mut input = String::new();
     let _ = std::io::stdin().read_line(&mut input);
-    match input.trim() == id {
+    match input.trim() == word {
         true => Ok(()),
-        false => Err(Failure::No("That is not its id. Nothing was changed.".into())),
+        false => Err(Failure::No(format!("That is not {name}. Nothing was changed."))),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod parameters;
 mod plan;
+mod show;
 
 use crate::common::api::{self, print_json, segment};
 use crate::common::arguments::Cluster;
@@ -12,13 +13,13 @@ use crate::out::inline;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
+use show::{SagaList, drawn, list, show};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use synod_api::sagas::{
-    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, StepStatus,
+    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaRequest, SagaState, StepState, StepStatus,
 };
-use synod_keyspaces::transactions::SAGA_FILTERS;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -31,7 +32,8 @@ Examples:
   synod saga run examples/transfer.toml --wait
   # With another value for one of the file's parameters
   synod saga run examples/transfer.toml --set amount=30 --wait
-  synod saga list --name transfer
+  synod saga list --name-contains trans --since 2h
+  synod saga list --order-id transfer/17
   synod saga show s1
   # Compensate the steps that are done
   synod saga cancel s1
@@ -43,9 +45,6 @@ Examples:
   synod saga resolve s1 --step ship --done --yes
   # Let a saga continue after the cluster was restored from a backup
   synod saga resume s1";
-
-/// Maximum number of sagas that one request lists.
-const PAGE_MAX: usize = 1_000;
 
 /// Interval at which a wait checks if the saga needs a person. The member reports its end at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,9 +61,9 @@ pub enum SagaCommand {
     Run(SagaRun),
     /// Check a saga's file for errors, without a cluster
     Check(SagaCheck),
-    /// List sagas, newest first
+    /// List and search sagas, newest first
     List(SagaList),
-    /// Show the steps of a saga, their failed attempts, and interventions
+    /// Show a saga's order, steps, errors and plan, and the possible interventions
     Show(SagaName),
     /// Cancel a saga and compensate its completed steps, unless its pivot (the point of no return) has
     /// started
@@ -110,31 +109,6 @@ pub struct SagaCheck {
     /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-}
-
-/// Options of `synod saga list`.
-#[derive(Args, Debug)]
-pub struct SagaList {
-    /// List only sagas in this state. A `stuck` saga needs an operator
-    #[arg(long, value_parser = SAGA_FILTERS)]
-    pub state: Option<String>,
-    /// List only sagas with this name
-    #[arg(long)]
-    pub name: Option<String>,
-    /// List only sagas with a step at this keyspace or service
-    #[arg(long, value_name = "NAME")]
-    pub service: Option<String>,
-    /// List only sagas started by this user
-    #[arg(long, value_name = "USER")]
-    pub started_by: Option<String>,
-    /// List only sagas older than this one
-    #[arg(long, value_name = "SAGA")]
-    pub after: Option<String>,
-    /// Maximum number of sagas
-    #[arg(long, value_name = "NUMBER", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    pub limit: u32,
-    #[command(flatten)]
-    pub cluster: Cluster,
 }
 
 /// Options of `synod saga resolve`.
@@ -317,109 +291,6 @@ fn fetch(cluster: &Cluster, id: &str) -> Result<Saga, Failure> {
     Ok(api::call(cluster, Method::GET, &format!("/v1/sagas/{}", segment(id)))?)
 }
 
-fn list(options: &SagaList) -> Done {
-    let SagaList { state, name, service, started_by, limit, cluster, .. } = options;
-    let mut all = Vec::new();
-    let mut after = options.after.clone();
-    let limit = *limit as usize;
-    loop {
-        let filters =
-            [("state", state), ("name", name), ("service", service), ("user", started_by), ("after", &after)];
-        let filter =
-            |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", segment(value.as_ref()?)));
-        let query: String = filters.into_iter().filter_map(filter).collect();
-        let path = format!("/v1/sagas?limit={}{query}", PAGE_MAX.min(limit - all.len()));
-        let page: SagaPage = api::call(cluster, Method::GET, &path)?;
-        all.extend(page.sagas);
-        after = page.next;
-        if after.is_none() || all.len() >= limit {
-            break;
-        }
-    }
-    if cluster.json {
-        println!("{}", json!({"sagas": all, "more": after.is_some(), "next": after}));
-        return Ok(());
-    }
-    if all.is_empty() {
-        println!("There are no such sagas. `synod saga run FILE` starts one.");
-    }
-    let rows = all.iter().map(|saga| {
-        let reason = saga.why.clone().unwrap_or_default();
-        [saga.saga.clone(), saga.name.clone(), state_name(saga).to_owned(), reason]
-    });
-    table::print(["saga", "name", "state", "reason"], rows);
-    after
-        .into_iter()
-        .for_each(|after| eprintln!("There may be more: repeat the command with --after {after}."));
-    Ok(())
-}
-
-fn show(options: &SagaName) -> Done {
-    let saga = fetch(&options.cluster, &options.id)?;
-    match options.cluster.json {
-        true => print_json(&saga),
-        false => print!("{}", drawn(&saga)),
-    }
-    Ok(())
-}
-
-/// Returns the state as the console shows it: a saga that needs an operator is stuck.
-fn state_name(saga: &Saga) -> &'static str {
-    if saga.stuck { "stuck" } else { saga.state.name() }
-}
-
-/// Formats a saga with one line per step.
-fn drawn(saga: &Saga) -> String {
-    let why = saga.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let title = format!("{}  {}  {}{why}", saga.saga, saga.name, state_name(saga));
-    let steps = table::format(saga.steps.iter().map(step_row));
-    let events: String = saga.history.iter().filter_map(drawn_event).collect();
-    format!("{}\n{steps}{events}", inline(&title))
-}
-
-fn step_row(step: &StepStatus) -> Vec<String> {
-    let output = step.output.as_ref().filter(|output| !output.is_null());
-    let notes = [
-        (!step.after.is_empty()).then(|| format!("after {}", step.after.join(", "))),
-        (step.attempts > 1).then(|| format!("{} attempts", step.attempts)),
-        output.map(|output| format!("output {}", ops::value(output))),
-    ];
-    let notes = Vec::from_iter(notes.into_iter().flatten()).join("  ");
-    row!["", format!("{} {}", mark(step.state), step.name), step.service, step.state, notes]
-}
-
-/// Formats an event of a saga's history, unless the states of the steps show it.
-fn drawn_event(event: &SagaEvent) -> Option<String> {
-    let step = event.step.as_deref().unwrap_or_default();
-    let why = event.why.as_deref().unwrap_or_default();
-    let attempt = event.attempt.unwrap_or_default();
-    let what = match (event.event.as_str(), event.status) {
-        ("failed", Some(status)) => format!("{step}, attempt {attempt}: status {status}: {why}"),
-        ("failed", None) => format!("{step}, attempt {attempt}: {why}"),
-        ("accepted", _) => format!("{step}, attempt {attempt}: status 202: the result follows"),
-        ("output-dropped", _) => format!("{step}: {why}"),
-        ("restored", _) => format!("restored: {why}"),
-        ("overdue", _) => format!("{step}: the deadline has passed"),
-        ("intervened", _) => format!("{} {why}", event.user.as_deref().unwrap_or("an operator")),
-        _ => return None,
-    };
-    let time = UNIX_EPOCH + Duration::from_millis(event.time_ms);
-    Some(format!("  {}  {}\n", humantime::format_rfc3339_seconds(time), inline(&what)))
-}
-
-/// Returns a symbol for the state of a step.
-fn mark(state: StepState) -> char {
-    match state {
-        StepState::Pending => '·',
-        StepState::Done => '●',
-        StepState::Undone => '○',
-        StepState::Refused => '×',
-        StepState::Paused => '‖',
-        StepState::Undoing => '◂',
-        StepState::Started => '▸',
-    }
-}
-
 /// Asks for confirmation if the saga is paused after a restore, because its history may be incomplete.
 fn confirm_restored(saga: &Saga, advice: &str, is_confirmed: bool) -> Done {
     if !saga.restored {
@@ -538,6 +409,7 @@ fn steps_for(saga: &Saga, action: StepAction) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn saga() -> Saga {
         let saga = json!({
@@ -549,16 +421,6 @@ mod tests {
             ],
         });
         serde_json::from_value(saga).expect("a saga")
-    }
-
-    #[test]
-    fn a_saga_is_drawn_step_by_step() {
-        assert_eq!(
-            drawn(&saga()),
-            "s1  transfer  paused: ship waits for a person\n\
-             \x20 ● take  bank1  done    3 attempts  output 900\n\
-             \x20 ‖ ship  shop   paused  after take\n"
-        );
     }
 
     #[test]
@@ -576,10 +438,5 @@ mod tests {
         saga.steps.iter_mut().for_each(|step| step.state = StepState::Started);
         assert!(select_step(&saga, None, StepAction::Retry).expect_err("two").contains("take, ship"));
         assert_eq!(select_step(&saga, Some("ship"), StepAction::Retry), Ok("ship"));
-    }
-
-    #[test]
-    fn a_saga_that_needs_an_operator_is_shown_as_stuck() {
-        assert!(drawn(&Saga { stuck: true, ..saga() }).starts_with("s1  transfer  stuck:"));
     }
 }
