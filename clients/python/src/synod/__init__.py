@@ -7,7 +7,7 @@ from ._errors import Aborted, Error, LockLost, NotApplied, OrderReused, OutcomeU
 from ._keyspace import AsyncKeyspace, Siblings
 from ._lock import AsyncLock, Holder
 from ._saga import Reference, Saga, add, delete, expect, get, output, post, put
-from ._saga_status import SagaStatus
+from ._saga_status import SagaStatus, StepError
 from ._session import Consistency
 from ._transaction import AsyncTransaction
 
@@ -36,6 +36,7 @@ __all__ = [
     "Saga",
     "SagaStatus",
     "Siblings",
+    "StepError",
     "Transaction",
     "Unavailable",
     "add",

@@ -8,6 +8,7 @@ import ssl
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from datetime import datetime
 from typing import ClassVar, Literal, Self, TypeVar
 
 from ._errors import Refused
@@ -102,7 +103,7 @@ class AsyncClient(AsyncKeys):
 
         At most one transaction with the same `order_id` commits, even across crashes. Later calls get its
         result, which must therefore be JSON, or `OrderReused` if their `fingerprint` differs. The order is
-        kept for 30 days, or for a longer `retention` in seconds. A failure that the cluster does not store as
+        kept for 30 days, or else for `retention` seconds. A failure that the cluster does not store as
         the order's outcome raises `OutcomeUnknown`, because an earlier call may still commit.
         """
         order = make_order(order_id, fingerprint, retention)
@@ -150,9 +151,25 @@ class AsyncClient(AsyncKeys):
         name: str | None = None,
         service: str | None = None,
         user: str | None = None,
+        order_id: str | None = None,
+        name_contains: str | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
     ) -> AsyncIterator[SagaStatus]:
-        """Yields the sagas that match all arguments and that this user may see, newest first."""
-        query = {"state": state, "name": name, "service": service, "user": user}
+        """Yields the sagas that match all arguments and that this user may see, newest first.
+
+        `name_contains` ignores the case. `since` and `until` limit the time of their start.
+        """
+        query = {
+            "state": state,
+            "name": name,
+            "service": service,
+            "user": user,
+            "order-id": order_id,
+            "name-contains": name_contains,
+            "since-ms": since and str(max(0, round(since.timestamp() * 1000))),
+            "until-ms": until and str(max(0, round(until.timestamp() * 1000))),
+        }
         while True:
             page = await self._transport.call(
                 Request("GET", "/v1/sagas", query=query), self._transport.begin()

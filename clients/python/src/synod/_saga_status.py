@@ -2,7 +2,8 @@
 
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any, Literal
 
 from ._errors import NotApplied, OutcomeUnknown, Refused
@@ -15,6 +16,18 @@ StepState = Literal["pending", "paused", "started", "done", "refused", "undoing"
 
 # Time for which one request waits for the end of a saga, in seconds. A member that is cut off never sees it.
 POLL = 5.0
+
+
+@dataclass(frozen=True)
+class StepError:
+    """A failed attempt of a step's action or compensation."""
+
+    step: str
+    why: str
+    status: int | None
+    """Status of the service's response, if there was one."""
+    attempt: int
+    time: datetime
 
 
 @dataclass(frozen=True)
@@ -34,6 +47,16 @@ class SagaStatus:
     """States by the names of their steps. A step that waits for approval is `paused`."""
     outputs: dict[str, Any]
     """Outputs by the names of their steps."""
+    order_id: str | None = None
+    user: str | None = None
+    """User who started it."""
+    began: datetime | None = None
+    ended: datetime | None = None
+    last_error: StepError | None = None
+    """The latest recorded failure, even if its step has succeeded since."""
+    plan: dict[str, Any] = field(default_factory=dict, repr=False)
+    """Steps by their names, as the HTTP API takes them. Their `action` and `compensation` have the inputs. It
+    is empty in a list, and after the saga's history has expired."""
 
     @property
     def done(self) -> bool:
@@ -51,7 +74,22 @@ def decode_status(saga: Any) -> SagaStatus:
         restored=saga.get("restored", False),
         steps={step["name"]: step["state"] for step in saga["steps"]},
         outputs={step["name"]: step["output"] for step in saga["steps"] if "output" in step},
+        order_id=saga.get("order-id"),
+        user=saga.get("user"),
+        began=decode_time(saga["began-ms"]),
+        ended=decode_time(saga["ended-ms"]) if "ended-ms" in saga else None,
+        last_error=decode_error(saga["last-error"]) if "last-error" in saga else None,
+        plan={step["name"]: step for step in saga.get("plan", [])},
     )
+
+
+def decode_error(event: Any) -> StepError:
+    time = decode_time(event["time-ms"])
+    return StepError(event["step"], event["why"], event.get("status"), event["attempt"], time)
+
+
+def decode_time(time_ms: int) -> datetime:
+    return datetime.fromtimestamp(time_ms / 1000, UTC)
 
 
 async def read_status(transport: Transport, saga_id: str, deadline: float, wait: float = 0) -> SagaStatus:

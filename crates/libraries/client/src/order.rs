@@ -40,7 +40,8 @@ impl Order {
         Order { fingerprint: Some(if text.len() > TEXT_BYTES_MAX { digest(&text) } else { text }), ..self }
     }
 
-    /// Keeps the order for longer than 30 days.
+    /// Keeps the order for this time after its end instead of 30 days, and at least for a minute. A later
+    /// retry runs the work again.
     pub fn retention(self, retention: Duration) -> Order {
         Order { retention: Some(retention), ..self }
     }

@@ -6,7 +6,7 @@ use crate::request::Effect;
 use crate::{Client, Error, Order, Request, Result, Saga, SagaState, SagaStatus, new_key, segment};
 use futures_util::{Stream, TryStreamExt, stream};
 use http::Method;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_api::sagas::{SagaAccepted, SagaPage, SagaRequest};
 
 /// Time for which one request waits for the end of a saga. A member that is cut off never sees that end.
@@ -23,6 +23,14 @@ pub struct SagaFilter {
     pub name: Option<String>,
     /// Keyspace or service of one of their steps.
     pub service: Option<String>,
+    /// A part of their name, in any case.
+    pub name_contains: Option<String>,
+    /// Id of their order, whichever user has started them.
+    pub order_id: Option<String>,
+    /// Earliest time of their start.
+    pub since: Option<SystemTime>,
+    /// Time before which they have started.
+    pub until: Option<SystemTime>,
 }
 
 /// Sagas.
@@ -50,7 +58,7 @@ impl Client {
         accepted.map(|accepted| accepted.saga).map_err(|error| call.conclude(error))
     }
 
-    /// Returns the state of a saga, with its steps and its history.
+    /// Returns the state of a saga, with its plan and its history until they expire.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -58,15 +66,21 @@ impl Client {
         self.call(&Request::new(Method::GET, format!("/v1/sagas/{}", segment(id)))).await
     }
 
-    /// Returns the sagas that the user may see, newest first and without their histories.
+    /// Returns the sagas that the user may see, newest first and without their plans and histories.
     pub fn sagas(
         &self,
         filter: &SagaFilter,
     ) -> impl Stream<Item = Result<SagaStatus>> + Send + Unpin + use<> {
+        let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let [since, until] = [filter.since, filter.until].map(|time| Some(millis(time?).to_string()));
         let conditions = [
             ("state", filter.state.map(SagaState::name)),
             ("name", filter.name.as_deref()),
             ("service", filter.service.as_deref()),
+            ("name-contains", filter.name_contains.as_deref()),
+            ("order-id", filter.order_id.as_deref()),
+            ("since-ms", since.as_deref()),
+            ("until-ms", until.as_deref()),
         ];
         let query =
             conditions.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", segment(value?))));
