@@ -7,7 +7,7 @@ use std::io::{Cursor, ErrorKind, Read};
 use std::time::Duration;
 use synod_check::answer::Answer;
 use synod_check::history::{History, Moment, Nanos, Operation, Outcome};
-use synod_check::judge::{Consistency, Judgement, judge};
+use synod_check::judge::{Consistency, Judgement, judge, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::{ReadLimits, import, report, unpacked};
 
@@ -72,10 +72,9 @@ pub(crate) fn judged_text(text: &[u8], clock: Clock) -> Result<Value, Refused> {
 fn judged_import(text: &[u8], is_recorded: bool, clock: Clock) -> Result<Value, Refused> {
     let bad = |error: synod_check::Error| (StatusCode::BAD_REQUEST, error.to_string());
     let (history, format) = import::any(text, ReadLimits::default()).map_err(bad)?;
-    let mut judgement = judgement(&history, None, clock)?;
-    if is_recorded {
-        judgement.discount_untested();
-    }
+    let end = clock() + TIMEOUT;
+    let judge = if is_recorded { judge } else { judge_excerpt };
+    let judgement = judge(&history, None, None, &Limits::default(), &mut || clock() > end).map_err(bad)?;
 
     let mut view = view(&history, &judgement);
     view["format"] = format!("{format:?}").to_lowercase().into();
@@ -100,7 +99,7 @@ pub(crate) fn judgement(
     clock: Clock,
 ) -> Result<Judgement, Refused> {
     let end = clock() + TIMEOUT;
-    judge(history, None, model, &Limits::default(), &mut || clock() > end)
+    judge_excerpt(history, None, model, &Limits::default(), &mut || clock() > end)
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
 

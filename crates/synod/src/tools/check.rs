@@ -380,7 +380,6 @@ fn conclude(
     if let Some(why) = inconclusive {
         judgement.mark_inconclusive(why);
     }
-    judgement.discount_untested();
     for finding in &mut judgement.findings {
         if let Answer::Unknown(why) = &mut finding.answer {
             *why = naming_limits(why, judging);

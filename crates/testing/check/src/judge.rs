@@ -143,9 +143,7 @@ impl Judgement {
 
     /// Turns "yes" into "unknown" for each model that the history satisfies without having tested it: because
     /// nobody has read a write, or, for eventual consistency, because there are no final reads to compare.
-    ///
-    /// Call this if the history is a whole test of a system.
-    pub fn discount_untested(&mut self) {
+    fn discount_untested(mut self) -> Judgement {
         if let Some(why) = self.coverage.lack() {
             self.mark_inconclusive(why);
         }
@@ -157,6 +155,7 @@ impl Judgement {
                 *answer = Answer::Unknown(proof.words.clone());
             }
         }
+        self
     }
 
     /// Turns every "yes" into "unknown", because the history shows too little of the system. Violations stay.
@@ -171,9 +170,11 @@ impl Judgement {
 ///
 /// If a single model cannot be decided, the stronger ones are tried, because they may be easier to prove.
 ///
-/// If `object` is `None`, [`Object::of`] infers it. `limits` apply to each model separately. For a history
-/// without a successful operation every answer is "unknown", so that a broken recorder or a dead system does
-/// not look like a correct one.
+/// If `object` is `None`, [`Object::of`] infers it. `limits` apply to each model separately.
+///
+/// A model that the history has not tested is "unknown", so that a broken recorder or a system that keeps
+/// nothing does not look like a correct one. That is the case if no read succeeded after a write, and for
+/// eventual consistency also if there are no final reads to compare.
 ///
 /// # Errors
 ///
@@ -202,6 +203,24 @@ pub fn judge(
     decide(history, Criteria { object, model, ..Criteria::default() }, limits, stop, None)
 }
 
+/// Checks a history like [`judge`], but answers "yes" even for a model that it has not tested.
+///
+/// Such a "yes" says only that the operations do not contradict the model. Use it for an example, or for the
+/// beginning of a run, and never as the verdict on a system.
+///
+/// # Errors
+///
+/// As [`judge`].
+pub fn judge_excerpt(
+    history: &History,
+    object: Option<Object>,
+    model: Option<Consistency>,
+    limits: &Limits,
+    stop: &mut dyn FnMut() -> bool,
+) -> Result<Judgement, Error> {
+    check_models(history, Criteria { object, model, ..Criteria::default() }, limits, stop, None)
+}
+
 /// Checks a history like [`judge`], and begins with the required model.
 ///
 /// `progress` receives the judgement so far before each further model. Some algorithms call `stop` rarely, so
@@ -211,6 +230,18 @@ pub fn judge(
 ///
 /// As [`judge`], and if the program of the criteria fails.
 pub fn decide(
+    history: &History,
+    criteria: Criteria<'_>,
+    limits: &Limits,
+    stop: &mut dyn FnMut() -> bool,
+    progress: Option<&mut dyn FnMut(Judgement)>,
+) -> Result<Judgement, Error> {
+    let mut progress = progress.map(|progress| |so_far: Judgement| progress(so_far.discount_untested()));
+    let progress = progress.as_mut().map(|progress| progress as &mut dyn FnMut(Judgement));
+    check_models(history, criteria, limits, stop, progress).map(Judgement::discount_untested)
+}
+
+fn check_models(
     history: &History,
     Criteria { object, program, model, required }: Criteria<'_>,
     limits: &Limits,

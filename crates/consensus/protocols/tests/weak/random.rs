@@ -12,7 +12,7 @@ use litemap::LiteMap;
 use serde_json::Value;
 use std::time::Duration;
 use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, Object, judge};
+use synod_check::judge::{Consistency, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
@@ -278,7 +278,7 @@ fn check<P: WeakReplica>(history: &History) {
     for model in models {
         let limits = Limits { threads_max: 1, ..Limits::default() };
         let judgement =
-            judge(history, Some(Object::Kv), Some(*model), &limits, &mut || false).expect("a history");
+            judge_excerpt(history, Some(Object::Kv), Some(*model), &limits, &mut || false).expect("a history");
         let finding = &judgement.findings[0];
         assert!(finding.answer.is_yes(), "the history is not {model}: {}", finding.explanation);
     }

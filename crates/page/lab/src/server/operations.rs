@@ -371,7 +371,7 @@ fn call(report: &OperationEvent) -> Option<Call> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_check::judge::{Consistency, judge};
+    use synod_check::judge::{Consistency, judge_excerpt};
     use synod_check::linearizable::Limits;
 
     /// Builds operations of one keyspace, sequential by default.
@@ -434,7 +434,7 @@ mod tests {
         fn verdict(&self, model: &str) -> String {
             let kept = self.operations.kept("feed").expect("a history");
             let model = Consistency::named(model);
-            let judgement = judge(&kept.history, None, model, &Limits::default(), &mut || false);
+            let judgement = judge_excerpt(&kept.history, None, model, &Limits::default(), &mut || false);
             let findings = judgement.expect("judged").findings;
             match findings[0].answer {
                 synod_check::answer::Answer::Yes(_) => "yes".into(),

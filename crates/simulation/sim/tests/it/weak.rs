@@ -5,7 +5,7 @@ use crate::swarm::{situations_of, with_api};
 use std::path::Path;
 use std::time::Duration;
 use synod_check::history::History;
-use synod_check::judge::{Object, judge};
+use synod_check::judge::{Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_sim::weak::{CapScenario, Level, cap, judged, separate};
 use synod_sim::{Api, Script, Span};
@@ -58,7 +58,7 @@ fn each_level_has_a_history_that_the_next_stronger_one_has_not() {
 fn between(history: &History, level: Level, stronger: Level) -> (bool, bool) {
     let is = |level: Level| {
         let limits = Limits { threads_max: 1, ..Limits::default() };
-        let judgement = judge(history, Some(Object::Kv), Some(judged(level)), &limits, &mut || false);
+        let judgement = judge_excerpt(history, Some(Object::Kv), Some(judged(level)), &limits, &mut || false);
         let answer = &judgement.expect("a history").findings[0].answer;
         assert!(answer.is_yes() || answer.is_no(), "{level} was not decided");
         answer.is_yes()

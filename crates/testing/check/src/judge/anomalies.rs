@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::{Consistency, Judgement, Object, judge};
+use super::{Consistency, Judgement, Object, judge_excerpt};
 use crate::answer::{Answer, Reason};
 use crate::history::{History, Operation, Outcome};
 use crate::search::limits::Limits;
@@ -67,7 +67,7 @@ impl Judgement {
             if !forget(rest, self.object, reason) {
                 break;
             }
-            let Ok(mut next) = judge(rest, Some(self.object), Some(model), &limits, stop) else { break };
+            let Ok(mut next) = judge_excerpt(rest, Some(self.object), Some(model), &limits, stop) else { break };
             answer = if next.succeeded == 0 { Answer::yes("") } else { next.findings.swap_remove(0).answer };
         }
         let is_complete = answer.is_yes() && model == finding.model && self.object != Object::Watch;

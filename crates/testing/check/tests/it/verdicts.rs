@@ -7,9 +7,7 @@ use synod_check::{ReadLimits, import, report};
 
 fn judged(text: &str, model: Option<Consistency>) -> Result<Judgement, synod_check::Error> {
     let (history, _) = import::any(text.as_bytes(), ReadLimits::default())?;
-    let mut judgement = judge(&history, None, model, &Limits::default(), &mut || false)?;
-    judgement.discount_untested();
-    Ok(judgement)
+    judge(&history, None, model, &Limits::default(), &mut || false)
 }
 
 /// Returns `yes`, `unknown`, the name of the anomaly, or the error.

@@ -11,7 +11,7 @@ use synod_check::answer::Answer;
 use synod_check::history::{
     Call, Handle, Header, History, Nanos, Operation, Outcome as Answered, Recorder, Reply,
 };
-use synod_check::judge::{Consistency, Object, judge};
+use synod_check::judge::{Consistency, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_etcd::Refusal;
 use synod_etcd::proto::mvccpb::Event;
@@ -47,7 +47,7 @@ pub(super) fn violation(history: &History) -> Option<String> {
     let has_watches = history.operations.iter().any(|operation| &*operation.call.op == "watch");
     let object = Some(Object::Watch);
     let model = Some(Consistency::Coordination);
-    let judgement = judge(history, object, model, &Limits::default(), &mut || false);
+    let judgement = judge_excerpt(history, object, model, &Limits::default(), &mut || false);
     let judgement = judgement.expect("the simulator's clients only use what the checker knows");
     judgement.findings.into_iter().find_map(|finding| match finding.answer {
         Answer::No(_) => Some(finding.explanation),

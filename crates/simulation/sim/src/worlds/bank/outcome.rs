@@ -3,7 +3,7 @@
 use super::Scenario;
 use std::fmt;
 use synod_check::history::History;
-use synod_check::judge::{Finding, Object, judge};
+use synod_check::judge::{Finding, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 
 /// Maximum number of configurations in the search for a valid order of a history.
@@ -95,7 +95,7 @@ impl fmt::Display for Outcome {
 pub(super) fn verdicts(history: &History, isolates: bool) -> Vec<(String, String)> {
     let configurations_max = if isolates { CONFIGURATIONS_MAX } else { CONFIGURATIONS_FEW };
     let limits = Limits { configurations_max, threads_max: 1, ..Limits::default() };
-    let judgement = judge(history, Some(Object::Bank), None, &limits, &mut || false);
+    let judgement = judge_excerpt(history, Some(Object::Bank), None, &limits, &mut || false);
     let verdict = |finding: &Finding| {
         let answer = match (finding.answer.is_yes(), finding.answer.is_no()) {
             (true, _) => "yes",

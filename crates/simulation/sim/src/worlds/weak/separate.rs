@@ -5,7 +5,7 @@ use super::{Level, Scenario};
 use std::ops::Range;
 use std::time::Duration;
 use synod_check::history::{History, Outcome};
-use synod_check::judge::{Consistency, Object, judge};
+use synod_check::judge::{Consistency, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_protocols::log::Timing;
 
@@ -92,7 +92,7 @@ fn smaller(mut history: History, level: Level, stronger: Level) -> History {
 fn lies_between(history: &History, level: Level, stronger: Level) -> bool {
     let is = |model: Level| {
         let limits = Limits { configurations_max: 200_000, threads_max: 1, ..Limits::default() };
-        let judgement = judge(history, Some(Object::Kv), Some(judged(model)), &limits, &mut || false);
+        let judgement = judge_excerpt(history, Some(Object::Kv), Some(judged(model)), &limits, &mut || false);
         judgement
             .ok()
             .and_then(|judgement| judgement.findings.into_iter().next().map(|finding| finding.answer))
