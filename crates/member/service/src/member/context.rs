@@ -298,7 +298,7 @@ impl Context<'_> {
 
     /// Polls this task again at a time, or in a later run if that has passed.
     pub(super) fn wake_at(&mut self, time: Time) {
-        self.tasks.set_timer(self.task, time);
+        self.tasks.waits.set_timer(self.task, time);
     }
 
     /// Waits until this member has applied the log up to `index`.
@@ -306,18 +306,18 @@ impl Context<'_> {
         if self.replica.applied() >= index {
             return Poll::Ready(());
         }
-        self.tasks.set_index(self.task, index);
+        self.tasks.waits.set_index(self.task, index);
         Poll::Pending
     }
 
     /// Polls this task again when the leader, the epoch or [`Conditions::is_draining`] changes.
     pub(super) fn wake_on_leader_change(&mut self) {
-        self.tasks.follow_leader(self.task.id);
+        self.tasks.waits.follow_leader(self.task.id);
     }
 
     /// Polls this task first in the next run, without causing one. A job follows the state in this way.
     pub(super) fn wake_on_next_run(&mut self) {
-        self.tasks.follow_run(self.task.id);
+        self.tasks.waits.follow_run(self.task.id);
     }
 
     /// Lets the host and other tasks run before this one continues.

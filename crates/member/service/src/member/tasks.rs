@@ -5,12 +5,17 @@
 //! replication never waits for a backlog of requests. The [reader threads](super::reads) have turns of their
 //! own.
 
+mod proposals;
+mod readers;
+mod waits;
+
 use super::admission::{Denial, Guarded};
 use super::reads::Fetches;
 use super::sharing::{self, Account, FairQueue, Place, Record, RoomWaiters, Share, Window};
 use super::{AuditResult, Caller, Completion, Environment, FIRST_TICKET, Job, Message, Outbox, TaskId};
 use crate::Machine;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use readers::Readers;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::task::Poll;
 use std::time::Duration;
@@ -18,11 +23,10 @@ use synod_auth::Login;
 use synod_protocols::Time;
 use synod_protocols::log::{Index, Ticket};
 use synod_replica::{ClientError, Outcome, Reply, StateMachine};
+use waits::Waits;
 
 /// Minimum charge for a poll.
 const POLL_WORK: Duration = Duration::from_micros(2);
-/// Charge for a step on a reader thread in advance, so that one client does not get all free threads.
-const READ_WORK: Duration = Duration::from_micros(100);
 /// Maximum length of the pause after a long step. Below it, the pause is as long as the step, so that the
 /// host has half of the time for replication and for its connections, whose work the member cannot see.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -46,6 +50,7 @@ pub(super) struct Tasks {
     readers: Readers,
     /// Tasks that join the queue in the next run.
     deferred: Vec<TaskId>,
+    pub waits: Waits,
     pub window: Window,
     pub room_waiters: RoomWaiters,
     /// The one call whose working memory may grow without room, so that growing calls cannot deadlock.
@@ -55,20 +60,6 @@ pub(super) struct Tasks {
     run_work_max: Duration,
     /// End of the pause after the last long step.
     pauses_until: Time,
-
-    timers: BTreeSet<(Time, TaskId)>,
-    indexes: BTreeSet<(Index, TaskId)>,
-    leader_followers: BTreeSet<TaskId>,
-    run_followers: Vec<TaskId>,
-}
-
-/// The turns on the host's reader threads.
-#[derive(Default)]
-struct Readers {
-    waiting: FairQueue,
-    /// Each step with its account and its beginning.
-    running: BTreeMap<Ticket, (Account, Time)>,
-    running_max: usize,
 }
 
 /// Progress of the current run.
@@ -204,18 +195,15 @@ impl Tasks {
             urgent: VecDeque::new(),
             turns: FairQueue::default(),
             long_steps: FairQueue::default(),
-            readers: Readers { running_max: config.readers_max, ..Readers::default() },
+            readers: Readers::new(config.readers_max),
             deferred: Vec::new(),
+            waits: Waits::default(),
             window: Window::new(config.window_work, request_timeout),
             room_waiters: RoomWaiters::default(),
             overdrawn: None,
             run: Run::default(),
             run_work_max: config.run_work,
             pauses_until: Time::ZERO,
-            timers: BTreeSet::new(),
-            indexes: BTreeSet::new(),
-            leader_followers: BTreeSet::new(),
-            run_followers: Vec::new(),
         }
     }
 
@@ -267,11 +255,7 @@ impl Tasks {
 
     pub(super) fn on_completed(&mut self, completion: Completion) {
         let ticket = completion.id();
-        let mut work = Duration::ZERO;
-        if let Some((account, begun)) = self.readers.running.remove(&ticket) {
-            work = self.run.now.since(begun).max(POLL_WORK);
-            self.readers.waiting.charge(&account, work.saturating_sub(READ_WORK));
-        }
+        let work = self.readers.end(self.run.now, ticket);
         if let Some(id) = self.tickets.remove(&ticket) {
             self.deliver(id, Priority::Resumed, |task| {
                 task.record.work += work;
@@ -281,7 +265,7 @@ impl Tasks {
     }
 
     pub(super) fn on_leader_change(&mut self) {
-        mem::take(&mut self.leader_followers).into_iter().for_each(|id| self.wake_in_turn(id));
+        self.waits.take_leader_followers().into_iter().for_each(|id| self.wake_in_turn(id));
     }
 
     /// Polls all tasks in this run, so that none misses a quarantine or the stop. That ignores the shares, so
@@ -299,24 +283,18 @@ impl Tasks {
     /// Wakes the tasks whose wait is over.
     pub(super) fn wake_due(&mut self, applied: Index, env: &dyn Environment) {
         let now = self.run.now;
-        while let Some(id) = self.run_followers.pop() {
+        while let Some(id) = self.waits.pop_run_follower() {
             if let Some(entry) = self.entries.get_mut(&id) {
                 entry.ready_since.get_or_insert(now);
                 self.urgent.push_front(id);
             }
         }
-        while let Some(&(_, id)) = self.indexes.first().filter(|(index, _)| *index <= applied) {
-            self.indexes.pop_first();
+        while let Some(id) = self.waits.pop_applied(applied) {
             self.deliver(id, Priority::Resumed, |task| task.index = None);
         }
-        while let Some(&(_, id)) = self.timers.first().filter(|(time, _)| *time <= now) {
-            self.timers.pop_first();
+        while let Some(id) = self.waits.pop_timer(now) {
             self.deliver(id, Priority::Normal, |task| task.timer = None);
-            while self.window.expiry(id).is_some_and(|expiry| expiry <= now)
-                && let Some(expired) = self.window.take(id)
-            {
-                self.refuse(expired.ticket);
-            }
+            self.refuse_expired(id);
         }
         for id in self.room_waiters.check(now, |connection, bytes| env.has_room(connection, bytes)) {
             self.deliver(id, Priority::Resumed, |_| {});
@@ -324,25 +302,6 @@ impl Tasks {
         for id in mem::take(&mut self.deferred) {
             if let Some(entry) = self.entries.get(&id) {
                 self.turns.push(&Account { share: Share::Deferred, ..entry.account.clone() }, id);
-            }
-        }
-    }
-
-    /// Proposes the waiting commands for which the window has room.
-    pub(super) fn propose(&mut self, out: &mut Outbox) {
-        while let Some((id, result)) = self.window.pop(self.run.now) {
-            match result {
-                Ok(proposal) => {
-                    self.count_wait(id, proposal.submitted);
-                    match proposal.request {
-                        Some(request) => out.requests.push((proposal.ticket, request)),
-                        None => {
-                            self.close_ticket(proposal.ticket);
-                            self.deliver(id, Priority::Urgent, |task| task.has_window_turn = true);
-                        }
-                    }
-                }
-                Err(expired) => self.refuse(expired),
             }
         }
     }
@@ -410,7 +369,7 @@ impl Tasks {
             }
         }
         if let Some(expiry) = self.window.expiry(task.state.id) {
-            self.set_timer(&mut task.state, expiry);
+            self.waits.set_timer(&mut task.state, expiry);
         }
         let entry = self.entries.get_mut(&task.state.id).expect("a task keeps its entry during its poll");
         entry.task = Some(task);
@@ -419,17 +378,9 @@ impl Tasks {
     /// Removes a task. The tickets of its requests stay until their replies, which always come.
     pub(super) fn remove(&mut self, task: &TaskState, out: &mut Outbox) {
         self.entries.remove(&task.id);
-        self.leader_followers.remove(&task.id);
+        self.waits.remove(task);
         self.room_waiters.leave(task.place);
-        while let Some(unwanted) = self.window.take(task.id) {
-            self.refuse(unwanted.ticket);
-        }
-        if let Some(time) = task.timer {
-            self.timers.remove(&(time, task.id));
-        }
-        if let Some(index) = task.index {
-            self.indexes.remove(&(index, task.id));
-        }
+        self.refuse_all(task.id);
         for ticket in task.effects.keys() {
             self.tickets.remove(ticket);
             out.abandoned.push(*ticket);
@@ -441,7 +392,7 @@ impl Tasks {
         let times = [
             (has_work || self.readers.has_turn()).then_some(Time::ZERO),
             (!self.long_steps.is_empty()).then_some(self.pauses_until),
-            self.timers.first().map(|(time, _)| *time),
+            self.waits.deadline(),
             self.room_waiters.deadline(),
         ];
         times.into_iter().flatten().min()
@@ -482,24 +433,6 @@ impl Tasks {
         self.tickets.remove(&ticket);
     }
 
-    pub(super) fn set_timer(&mut self, task: &mut TaskState, time: Time) {
-        keep_earliest(&mut self.timers, task.id, &mut task.timer, time);
-    }
-
-    pub(super) fn set_index(&mut self, task: &mut TaskState, index: Index) {
-        keep_earliest(&mut self.indexes, task.id, &mut task.index, index);
-    }
-
-    pub(super) fn follow_leader(&mut self, id: TaskId) {
-        self.leader_followers.insert(id);
-    }
-
-    pub(super) fn follow_run(&mut self, id: TaskId) {
-        if !self.run_followers.contains(&id) {
-            self.run_followers.push(id);
-        }
-    }
-
     pub(super) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
         task.long_step.poll(&mut self.long_steps, &task.account, task.id, self.run.now)
     }
@@ -515,8 +448,7 @@ impl Tasks {
 
     /// Occupies a reader thread until the completion with this ticket.
     pub(super) fn on_read_begun(&mut self, task: &TaskState, ticket: Ticket) {
-        self.readers.waiting.charge(&task.account, READ_WORK);
-        self.readers.running.insert(ticket, (task.account.clone(), self.run.now));
+        self.readers.begin(self.run.now, ticket, &task.account);
     }
 }
 
@@ -540,7 +472,7 @@ impl Tasks {
             return Some((id, Turn::Urgent));
         }
         // Such a turn is short, and keeps a thread busy for much longer.
-        if self.readers.has_turn() && self.run.reader_turns < self.readers.running_max {
+        if self.readers.has_turn() && self.run.reader_turns < self.readers.threads() {
             self.run.reader_turns += 1;
             return self.readers.waiting.pop().map(|(account, id)| (id, Turn::Reader(account)));
         }
@@ -555,11 +487,6 @@ impl Tasks {
         self.long_steps.pop().map(|(account, id)| (id, Turn::Long(account)))
     }
 
-    /// Tells a call that its command was never proposed.
-    fn refuse(&mut self, ticket: Ticket) {
-        self.on_reply(Reply { ticket, outcome: Outcome::Failed(ClientError::Busy) });
-    }
-
     fn count_wait(&mut self, id: TaskId, since: Time) {
         let waited = self.run.now.since(since);
         if !waited.is_zero()
@@ -567,12 +494,6 @@ impl Tasks {
         {
             task.state.record.queued += waited;
         }
-    }
-}
-
-impl Readers {
-    fn has_turn(&self) -> bool {
-        !self.waiting.is_empty() && self.running.len() < self.running_max
     }
 }
 
@@ -609,22 +530,6 @@ impl Default for Tasks {
 
 pub(super) fn is_job(id: TaskId) -> bool {
     id.0 >= FIRST_JOB
-}
-
-/// Gives a task one entry in `queue`: the earlier of `current` and `wanted`.
-fn keep_earliest<T: Copy + Ord>(
-    queue: &mut BTreeSet<(T, TaskId)>,
-    id: TaskId,
-    current: &mut Option<T>,
-    wanted: T,
-) {
-    if current.is_some_and(|current| current <= wanted) {
-        return;
-    }
-    if let Some(later) = current.replace(wanted) {
-        queue.remove(&(later, id));
-    }
-    queue.insert((wanted, id));
 }
 
 #[cfg(test)]

@@ -1,0 +1,47 @@
+//! The turns on the host's [reader threads](crate::member::reads).
+
+use super::POLL_WORK;
+use crate::member::sharing::{Account, FairQueue};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use synod_protocols::Time;
+use synod_protocols::log::Ticket;
+
+/// Charge for a step on a reader thread in advance, so that one client does not get all free threads.
+const READ_WORK: Duration = Duration::from_micros(100);
+
+pub(super) struct Readers {
+    pub waiting: FairQueue,
+    /// Each step with its account and its beginning.
+    running: BTreeMap<Ticket, (Account, Time)>,
+    running_max: usize,
+}
+
+impl Readers {
+    pub(super) fn new(running_max: usize) -> Readers {
+        Readers { waiting: FairQueue::default(), running: BTreeMap::new(), running_max }
+    }
+
+    pub(super) fn threads(&self) -> usize {
+        self.running_max
+    }
+
+    /// True if a task waits, and a thread is free.
+    pub(super) fn has_turn(&self) -> bool {
+        !self.waiting.is_empty() && self.running.len() < self.running_max
+    }
+
+    /// Occupies a thread.
+    pub(super) fn begin(&mut self, now: Time, ticket: Ticket, account: &Account) {
+        self.waiting.charge(account, READ_WORK);
+        self.running.insert(ticket, (account.clone(), now));
+    }
+
+    /// Frees the thread that a ticket occupies, and returns the work of its step. Other tickets have none.
+    pub(super) fn end(&mut self, now: Time, ticket: Ticket) -> Duration {
+        let Some((account, begun)) = self.running.remove(&ticket) else { return Duration::ZERO };
+        let work = now.since(begun).max(POLL_WORK);
+        self.waiting.charge(&account, work.saturating_sub(READ_WORK));
+        work
+    }
+}
