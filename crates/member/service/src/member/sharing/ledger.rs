@@ -8,9 +8,17 @@
 //! room for a modest client, but less with each greedy one. So while somebody waits, larger holders lose
 //! their stalled connections.
 
+mod holders;
+mod stalls;
+mod surplus;
+#[cfg(test)]
+mod tests;
+
+pub use stalls::PATIENCE;
+
 use super::{Account, Client, Host, Share, has_room};
 use crate::member::ConnectionId;
-use std::cmp::Reverse;
+use holders::{Holders, KNOWN, STRANGERS};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -24,15 +32,6 @@ const ALLOWANCE_BYTES: u64 = 32 << 10;
 const MODEST_FRACTION: u64 = 64;
 /// Memory for strangers, as a fraction of that for the others.
 const STRANGER_FRACTION: u64 = 8;
-/// Fraction of the connections that newcomers keep, however many the others want.
-const NEWCOMER_FRACTION: u64 = 16;
-/// Fraction of the connections that are closed at once to make room. It bounds the cost of a new connection,
-/// because each search visits all of them.
-const CLOSED_FRACTION: u64 = 64;
-/// Time for which a client may lag before its connection counts as stalled.
-pub const PATIENCE: Duration = Duration::from_secs(2);
-/// A client lags if it would need more than this time to transfer all that its connection holds.
-const TRANSFER_TIME: Duration = Duration::from_secs(10);
 /// Minimum time between two searches for stalled connections.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -279,73 +278,6 @@ impl Ledger {
     }
 }
 
-/// Activity.
-impl Ledger {
-    /// Records the beginning of a request or a stream. Its connection is not idle until it ends.
-    pub fn begin_request(&mut self, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        connection.requests += 1;
-        connection.has_made_request = true;
-    }
-
-    /// Records the end of a request or a stream.
-    pub fn end_request(&mut self, now: Time, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        connection.requests -= 1;
-        if connection.transfers == 0 {
-            connection.active_at = now;
-        }
-    }
-
-    /// Records that the client must read a response, or send a request that has a reservation.
-    pub fn begin_transfer(&mut self, now: Time, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.transfers == 0 {
-            connection.active_at = now;
-            connection.lag = Duration::ZERO;
-        }
-        connection.transfers += 1;
-    }
-
-    /// Records that the client has sent or read this many bytes of its transfers.
-    pub fn advance(&mut self, now: Time, id: ConnectionId, bytes: u64) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        let held = connection.held.iter().sum::<u64>() - connection.held[Resource::Streams as usize];
-        let earned = TRANSFER_TIME.as_micros() as u64 * bytes.min(held) / held.max(1);
-        connection.lag = connection.lag_at(now).min(PATIENCE).saturating_sub(Duration::from_micros(earned));
-        connection.active_at = now;
-    }
-
-    /// Records the end of a transfer.
-    pub fn end_transfer(&mut self, id: ConnectionId) {
-        self.connections.entry(id).and_modify(|connection| connection.transfers -= 1);
-    }
-
-    /// Records that a task of a connection waits for its turn. Its client does not lag meanwhile.
-    pub fn begin_delay(&mut self, now: Time, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.queued == 0 {
-            connection.queued_since = now;
-        }
-        connection.queued += 1;
-    }
-
-    /// Records that such a task has got its turn.
-    pub fn end_delay(&mut self, now: Time, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.queued == 1 && connection.transfers > 0 {
-            connection.active_at =
-                connection.active_at + now.since(connection.queued_since.max(connection.active_at));
-        }
-        connection.queued -= 1;
-    }
-
-    /// Returns the time since which a connection's transfers have made no progress, or `None` if it has none.
-    pub fn waits_since(&self, id: ConnectionId) -> Option<Time> {
-        self.connections.get(&id).filter(|it| it.transfers > 0).map(|it| it.active_at)
-    }
-}
-
 impl Ledger {
     /// Returns `None` if the connection may take `bytes` more of so many quarters of the budget.
     fn waiter(&self, id: ConnectionId, resource: Resource, bytes: u64, quarters: u64) -> Option<Waiter> {
@@ -363,70 +295,6 @@ impl Ledger {
         let is_modest = levels[0] <= (capacity / MODEST_FRACTION).max(7 * capacity.saturating_sub(total));
         let fits = is_small && (is_modest || is_stranger) || has_room(capacity, &all, wanted);
         (!fits).then_some(Waiter { is_stranger, levels, wanted, id })
-    }
-
-    /// Closes stalled connections of holders that are larger than the waiter's.
-    ///
-    /// The connections of one host share its link. So they give way to each other only if they do not move at
-    /// all, and a heavy client on a slow link does not close its own.
-    fn close_stalled(&mut self, now: Time, resource: Resource, waiter: Waiter) {
-        let Some(own) = self.connections.get(&waiter.id) else { return };
-        let mut stalled = Vec::from_iter(self.connections.iter().filter_map(|(&id, other)| {
-            let is_rival = id != waiter.id && other.is_open() && other.path[0] == own.path[0];
-            if !is_rival || other.transfers == 0 || other.held[resource as usize] == 0 {
-                return None;
-            }
-            let [_, levels @ ..] = self.levels(other, resource);
-            let fork = (0..2).find(|at| own.path[at + 1] != other.path[at + 1]);
-            let lag = if fork.is_some() { other.lag_at(now) } else { other.silence(now) };
-            let fork = fork.unwrap_or(2);
-            let gives_way = lag >= PATIENCE && (fork == 2 || levels[fork] > waiter.levels[fork]);
-            gives_way.then_some((Reverse(levels), id))
-        }));
-        stalled.sort_unstable();
-
-        let mut freed = 0;
-        for (Reverse(levels), id) in stalled {
-            self.evict(now, id, resource);
-            freed += levels[2];
-            if freed >= waiter.wanted {
-                break;
-            }
-        }
-    }
-
-    /// Closes some connections for new ones.
-    ///
-    /// Newcomers, which have no login or have made no request, give way first: those that have stayed
-    /// silent, and then those of the largest host, of which a login in progress is the last. Otherwise the
-    /// largest client and host lose their idle connections, and then their newest ones, so that a lasting
-    /// overload disturbs only a few clients.
-    fn close_surplus(&mut self, now: Time) {
-        let open = || self.connections.iter().filter(|(_, it)| it.is_open());
-        let newcomers = open().filter(|(_, it)| it.is_newcomer()).count() as u64;
-        let of_newcomers = newcomers > self.connections_max / NEWCOMER_FRACTION;
-
-        let candidates = open().filter(|(_, it)| it.is_newcomer() == of_newcomers).map(|(&id, it)| {
-            let [_, client, host, _] = self.levels(it, Resource::Connections);
-            let is_silent = !it.has_made_request;
-            let has_had_time = is_silent && now.since(it.active_at) >= PATIENCE;
-            let is_idle = of_newcomers || it.requests + it.transfers == 0;
-            (has_had_time, [client, host], is_silent, is_idle.then_some(Reverse((it.active_at, id))), id)
-        });
-        let mut candidates = Vec::from_iter(candidates.map(Reverse));
-        let count = ((self.connections_max / CLOSED_FRACTION).max(1) as usize).min(candidates.len());
-        if count < candidates.len() {
-            candidates.select_nth_unstable(count);
-            candidates.truncate(count);
-        }
-        candidates.sort_unstable();
-
-        for Reverse((_, [_, at_host], _, _, id)) in candidates {
-            // A host that has lost half of its connections may no longer be the largest.
-            if 2 * self.levels(&self.connections[&id], Resource::Connections)[2] > at_host {
-                self.evict(now, id, Resource::Connections);
-            }
-        }
     }
 
     fn evict(&mut self, now: Time, id: ConnectionId, resource: Resource) {
@@ -508,76 +376,4 @@ impl Connection {
     fn is_stranger(&self) -> bool {
         self.path[0] == STRANGERS
     }
-
-    fn is_newcomer(&self) -> bool {
-        self.is_stranger() && !self.is_admitted() || !self.has_made_request
-    }
-
-    fn lag_at(&self, now: Time) -> Duration {
-        self.lag + self.silence(now)
-    }
-
-    /// Returns the time without progress for which the client is to blame.
-    fn silence(&self, now: Time) -> Duration {
-        if self.queued > 0 { self.queued_since } else { now }.since(self.active_at)
-    }
 }
-
-const KNOWN: usize = 0;
-const STRANGERS: usize = 1;
-
-/// The holders above the connections. A connection refers to them by position, because each request changes
-/// their amounts several times.
-struct Holders {
-    nodes: Vec<Holder>,
-    unused: Vec<usize>,
-    positions: BTreeMap<HolderName, usize>,
-}
-
-/// The position of a holder's parent, and its name there.
-type HolderName = (usize, Client);
-
-#[derive(Default)]
-struct Holder {
-    name: HolderName,
-    connections: usize,
-    held: Amounts,
-}
-
-impl Holders {
-    fn new() -> Holders {
-        let nodes = vec![Holder::default(), Holder::default()];
-        Holders { nodes, unused: Vec::new(), positions: BTreeMap::new() }
-    }
-
-    /// Returns the path for a connection, which must leave it later.
-    fn enter(&mut self, is_stranger: bool, client: Client, host: Host) -> [usize; 3] {
-        let all = if is_stranger { STRANGERS } else { KNOWN };
-        let client = self.child((all, client));
-        [all, client, self.child((client, Client::Address(host)))]
-    }
-
-    fn leave(&mut self, [_, path @ ..]: [usize; 3]) {
-        for at in path {
-            self.nodes[at].connections -= 1;
-            if self.nodes[at].connections == 0 {
-                self.positions.remove(&mem::take(&mut self.nodes[at]).name);
-                self.unused.push(at);
-            }
-        }
-    }
-
-    fn child(&mut self, name: HolderName) -> usize {
-        let at = *self.positions.entry(name).or_insert_with_key(|name| {
-            let at = self.unused.pop().unwrap_or(self.nodes.len());
-            self.nodes.resize_with(self.nodes.len().max(at + 1), Holder::default);
-            self.nodes[at].name = name.clone();
-            at
-        });
-        self.nodes[at].connections += 1;
-        at
-    }
-}
-
-#[cfg(test)]
-mod tests;
