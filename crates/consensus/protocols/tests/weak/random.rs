@@ -277,8 +277,8 @@ fn check<P: WeakReplica>(history: &History) {
     };
     for model in models {
         let limits = Limits { threads_max: 1, ..Limits::default() };
-        let judgement =
-            judge_excerpt(history, Some(Object::Kv), Some(*model), &limits, &mut || false).expect("a history");
+        let judgement = judge_excerpt(history, Some(Object::Kv), Some(*model), &limits, &mut || false)
+            .expect("a history");
         let finding = &judgement.findings[0];
         assert!(finding.answer.is_yes(), "the history is not {model}: {}", finding.explanation);
     }

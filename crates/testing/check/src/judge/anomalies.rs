@@ -67,7 +67,9 @@ impl Judgement {
             if !forget(rest, self.object, reason) {
                 break;
             }
-            let Ok(mut next) = judge_excerpt(rest, Some(self.object), Some(model), &limits, stop) else { break };
+            let Ok(mut next) = judge_excerpt(rest, Some(self.object), Some(model), &limits, stop) else {
+                break;
+            };
             answer = if next.succeeded == 0 { Answer::yes("") } else { next.findings.swap_remove(0).answer };
         }
         let is_complete = answer.is_yes() && model == finding.model && self.object != Object::Watch;

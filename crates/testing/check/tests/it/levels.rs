@@ -7,7 +7,7 @@ use crate::common::{Random, shown};
 use serde_json::{Value, json};
 use synod_check::answer::Answer;
 use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, Object, judge};
+use synod_check::judge::{Consistency, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 
 /// A transaction for the brute force.
@@ -256,7 +256,7 @@ struct Counts {
 impl Counts {
     fn compare(&mut self, history: &History, model: Consistency, expected: bool) {
         let object = Object::of(history);
-        let judgement = judge(history, Some(object), Some(model), &Limits::default(), &mut || false)
+        let judgement = judge_excerpt(history, Some(object), Some(model), &Limits::default(), &mut || false)
             .unwrap_or_else(|error| panic!("{error}\n{}", shown(history)));
         let finding = &judgement.findings[0];
         match &finding.answer {
@@ -320,7 +320,8 @@ fn restricted(txns: &[Txn], kept: &[usize], append: bool) -> Vec<Txn> {
 
 /// Checks that the reported transactions have no valid order, and have one without any single one of them.
 fn assert_minimal(history: &History, txns: &[Txn], model: Consistency, wanted: Wanted) -> bool {
-    let judgement = judge(history, None, Some(model), &Limits::default(), &mut || false).expect("known");
+    let judgement =
+        judge_excerpt(history, None, Some(model), &Limits::default(), &mut || false).expect("known");
     let Answer::No(reason) = &judgement.findings[0].answer else { return false };
     // A contradiction within a single read is not about the order.
     if reason.links.is_empty() {
@@ -462,11 +463,11 @@ fn weaker_levels_follow_from_stronger_ones() {
         let single = random.one_in(3);
         let (history, _) = transactions(random, 6, append && !single, single);
         let judgement =
-            judge(&history, None, None, &Limits::default(), &mut || false).expect("known operations");
+            judge_excerpt(&history, None, None, &Limits::default(), &mut || false).expect("known operations");
         for stronger in &judgement.findings {
             let alone = |model| {
-                let one =
-                    judge(&history, None, Some(model), &Limits::default(), &mut || false).expect("known");
+                let one = judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false)
+                    .expect("known");
                 one.findings[0].answer.clone()
             };
             for weaker in judgement.findings.iter().filter(|weaker| stronger.model.is_at_least(weaker.model))
@@ -797,7 +798,8 @@ fn anomalies_by_name() {
         recorder.finish()
     };
     let strongest = |history: &History| {
-        let judgement = judge(history, None, None, &Limits::default(), &mut || false).expect("list-append");
+        let judgement =
+            judge_excerpt(history, None, None, &Limits::default(), &mut || false).expect("list-append");
         judgement.strongest().first().map(|model| model.name()).unwrap_or("none")
     };
     let stale = history(&[("a", json!([["append", "x", 1]])), ("b", json!([["r", "x", []]]))]);
@@ -858,7 +860,7 @@ fn snapshot_isolation_of_many_transactions_is_decided() {
     for seed in 0..4 {
         let history = snapshots(&mut Random(seed), 600, 40);
         let asked = |model| {
-            let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false);
+            let judgement = judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false);
             judgement.expect("transactions").findings[0].answer.clone()
         };
         let answer = asked(Consistency::SnapshotIsolation);
