@@ -584,6 +584,16 @@ class Sagas(Case):
         self.db.approve_step(saga_id, "second")
         self.assert_refused("too-late", self.db.cancel_saga, saga_id)
 
+    def test_a_saga_is_found_by_its_order_and_shows_its_plan_and_last_error(self):
+        saga = synod.Saga("Overdraft").step("take", "default", synod.add("nobody", -1), pivot=True)
+        status = self.db.wait_for_saga(self.db.start_saga(saga, order_id="order 4711"))
+        self.assertEqual((status.order_id, status.last_error.step), ("order 4711", "take"))
+        self.assertEqual(status.plan["take"]["action"]["ops"][0]["add"]["by"], -1)
+
+        found = self.db.sagas(order_id="order 4711", name_contains="overd", since=status.began)
+        self.assertEqual([saga.id for saga in found], [status.id])
+        self.assertEqual(list(self.db.sagas(order_id="order 4711", until=status.began)), [])
+
     def test_a_cancellation_can_be_repeated(self):
         saga_id = self.start_paused_saga("cancelled")
         self.db.cancel_saga(saga_id)
