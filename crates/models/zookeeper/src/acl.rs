@@ -7,6 +7,7 @@ use bytes::Bytes;
 use core::net::IpAddr;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeSet;
+use synod_protocols::wire::{DecodeError, Reader};
 use synod_protocols::{Wire, wire_format};
 
 /// Approximate size of an entry without its name, in bytes.
@@ -60,6 +61,21 @@ impl StoredAcl {
         }
     }
 
+    /// True if an entry with one of the `permissions` has a scheme and a name that `matches`. Every request
+    /// needs this, so it copies nothing.
+    fn grants(&self, permissions: i32, matches: impl Fn(&[u8], &[u8]) -> bool) -> Result<bool, DecodeError> {
+        let mut input = Reader::new(self.bytes.clone());
+        for _ in 0..input.varint("list")? {
+            let granted = i32::from_be_bytes(input.array("permissions")?);
+            let scheme = input.bytes("scheme")?;
+            let name = input.bytes("name")?;
+            if granted & permissions != 0 && matches(&scheme, &name) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the digests to which it grants one of the `permissions`.
     pub(crate) fn digests(&self, permissions: i32) -> Vec<Id> {
         let granting = self.entries().into_iter().filter(|entry| entry.permissions & permissions != 0);
@@ -79,8 +95,8 @@ impl Caller {
 
     /// True if the list grants one of the `permissions`.
     pub(crate) fn may(&self, permissions: i32, acl: &StoredAcl) -> bool {
-        let grants = |entry: &Acl| entry.permissions & permissions != 0 && self.is(&entry.id);
-        acl.bytes.is_empty() || self.is_super || acl.entries().iter().any(grants)
+        let is_granted = || acl.grants(permissions, |scheme, name| self.is(scheme, name)).unwrap_or(false);
+        acl.bytes.is_empty() || self.is_super || is_granted()
     }
 
     pub(crate) fn require(&self, permissions: i32, acl: &StoredAcl) -> Result<(), ErrorCode> {
@@ -125,11 +141,14 @@ impl Caller {
         self.ids.iter().map(|id| Id::new(&id.scheme, user(id))).collect()
     }
 
-    fn is(&self, id: &Id) -> bool {
-        let mut own = self.ids.iter().filter(|own| own.scheme == id.scheme);
-        match id.scheme.as_str() {
-            "ip" => own.any(|own| is_in_network(&own.name, &id.name)),
-            _ => is_anyone(id) || own.any(|own| own.name == id.name),
+    fn is(&self, scheme: &[u8], name: &[u8]) -> bool {
+        let mut own = self.ids.iter().filter(|own| own.scheme.as_bytes() == scheme);
+        match (scheme, name) {
+            (b"world", b"anyone") => true,
+            (b"ip", _) => {
+                str::from_utf8(name).is_ok_and(|network| own.any(|own| is_in_network(&own.name, network)))
+            }
+            _ => own.any(|own| own.name.as_bytes() == name),
         }
     }
 }
