@@ -17,11 +17,6 @@ const NETWORK: u8 = 9;
 pub(super) struct Large {
     setting: Setting,
     member: u8,
-    batches: usize,
-    attempts: usize,
-    is_served: bool,
-    /// Highest number of [rivals](super::Attack::rivals) during this attempt.
-    pub(super) rivals: u64,
     /// The calls that have not begun, each with the number of values that it must return.
     calls: VecDeque<(Call, usize)>,
     connection: Option<ConnectionId>,
@@ -31,17 +26,12 @@ pub(super) struct Large {
 
 impl Large {
     pub(super) fn new(setting: Setting, member: u8, batches: usize) -> Large {
-        let (attempts, is_served, rivals, calls, connection, open) = Default::default();
-        Large { setting, member, batches, attempts, is_served, rivals, calls, connection, open }
+        Large { setting, member, calls: requests::large_job(batches).into(), connection: None, open: None }
     }
 
-    /// Begins an attempt, unless one is running or has succeeded.
-    pub(super) fn maybe_begin(&mut self, cluster: &mut Cluster<'_>, rivals: u64) {
-        self.rivals = self.rivals.max(rivals);
-        if self.open.is_none() && !self.is_served {
-            self.attempts += 1;
-            self.rivals = rivals;
-            self.calls = requests::large_job(self.batches, self.attempts).into();
+    /// Begins its work, unless it has done so.
+    pub(super) fn maybe_begin(&mut self, cluster: &mut Cluster<'_>) {
+        if self.connection.is_none() {
             self.connection = Some(cluster.accept(self.member, address(NETWORK, 0, None), None));
             self.proceed(cluster);
         }
@@ -56,7 +46,7 @@ impl Large {
         self.open.map(|(_, missing)| missing)
     }
 
-    /// Handles an output of its call. After an error, which describes the output, the attempt has ended.
+    /// Handles an output of its call. After an error, which describes the output, it has given up.
     pub(super) fn on_output(&mut self, cluster: &mut Cluster<'_>, output: &Output) -> Result<(), String> {
         let (_, missing) = self.open.as_mut().expect("it owns the call");
         let left = match output {
@@ -77,7 +67,6 @@ impl Large {
         *missing = left;
         let is_stream = self.calls.is_empty();
         if is_stream && left == 0 {
-            self.is_served = true;
             cluster.run.reach(LARGE_SERVED);
         }
         if matches!(output, Output::End(_)) || is_stream && left == 0 {

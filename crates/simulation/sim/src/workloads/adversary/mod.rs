@@ -7,7 +7,7 @@
 //! - A request of another user, or of another host, overtakes the backlog of an attack.
 //! - The modest clients, which read, write, watch, log in and renew a lease, are served in time. They are not
 //!   refused, and keep their connections.
-//! - One [`Large`] honest client is served completely.
+//! - One [`Large`] honest client is served completely and without a retry, beside any number of others.
 //!
 //! The first two hold under all faults. The others are about time, so they need a script without faults and
 //! other clients ([`Script::for_adversary`]). Only there does the adversary write, and make several attacks
@@ -201,12 +201,6 @@ impl Adversary {
         client.call = Some(client.kind.call(MODEST, true).send(cluster, self.member, caller));
     }
 
-    /// Like a modest client, the large one may be refused beside too many rivals. It then tries again.
-    fn act_as_large(&mut self, cluster: &mut Cluster<'_>) {
-        let rivals = self.rivals();
-        self.large.iter_mut().for_each(|large| large.maybe_begin(cluster, rivals));
-    }
-
     fn on_modest_output(&mut self, cluster: &mut Cluster<'_>, index: usize, output: &Output) {
         let rivals = self.rivals();
         let client = &mut self.clients[index];
@@ -271,9 +265,6 @@ impl Workload for Adversary {
     fn on_alarm(&mut self, cluster: &mut Cluster<'_>, _: u32) {
         if cluster.run.now >= cluster.run.script.until.0 {
             self.attacks.drain(..).flatten().for_each(|attack| attack.end(cluster));
-            if self.preparation.is_empty() && self.preparing.is_none() {
-                self.act_as_large(cluster);
-            }
             let connections = self.clients.drain(..).filter_map(|client| client.connection);
             return connections.for_each(|id| cluster.hang_up(self.member, id));
         }
@@ -285,7 +276,7 @@ impl Workload for Adversary {
             if self.clients.iter().all(|client| client.has_begun) {
                 (0..self.attacks.len()).for_each(|slot| self.attack(cluster, slot));
                 if self.attacks.iter().any(Option::is_some) {
-                    self.act_as_large(cluster);
+                    self.large.iter_mut().for_each(|large| large.maybe_begin(cluster));
                 }
             }
         } else if self.preparing.is_none() && cluster.leader_of(0).is_some() {
@@ -298,11 +289,8 @@ impl Workload for Adversary {
             return self.on_modest_output(cluster, index, &output);
         }
         if let Some(large) = self.large.as_mut().filter(|large| large.owns(call)) {
-            let Err(what) = large.on_output(cluster, &output) else { return };
-            if large.rivals <= RIVALS_MAX {
+            if let Err(what) = large.on_output(cluster, &output) {
                 cluster.violation("fairness", format!("the large client {what}, beside {}", self.describe()));
-            } else if cluster.run.now >= cluster.run.script.until.0 {
-                self.act_as_large(cluster);
             }
             return;
         }

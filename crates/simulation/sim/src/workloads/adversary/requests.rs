@@ -241,16 +241,12 @@ pub(super) fn preparation(has_users: bool) -> Vec<Call> {
     calls
 }
 
-/// Returns the calls of the large client, each with the number of values that it must return. Each
-/// attempt has keys of its own.
-pub(super) fn large_job(batches: usize, attempt: usize) -> Vec<(Call, usize)> {
+/// Returns the calls of the large client, each with the number of values that it must return.
+pub(super) fn large_job(batches: usize) -> Vec<(Call, usize)> {
     const BATCH_KEYS: usize = 12;
     let value = Bytes::from(vec![0; LARGE_BYTES]);
-    let prefix = format!("bulk/{attempt}/");
-    let end = format!("bulk/{attempt}0");
-    let keys = Vec::from_iter((0..batches * BATCH_KEYS).map(|at| Bytes::from(format!("{prefix}{at}"))));
-    let all =
-        RangeRequest { key: prefix.clone().into(), range_end: end.clone().into(), ..Default::default() };
+    let keys = Vec::from_iter((0..batches * BATCH_KEYS).map(|at| Bytes::from(format!("bulk/{at}"))));
+    let all = range("bulk/", "bulk0");
 
     let write =
         |keys: &[Bytes]| unary("KV/Txn", &txn(keys.iter().map(|key| put(key.clone(), value.clone()))));
@@ -258,7 +254,7 @@ pub(super) fn large_job(batches: usize, attempt: usize) -> Vec<(Call, usize)> {
     let single = keys.iter().map(|key| from_the_beginning(key.clone(), Bytes::new()));
     calls.extend([
         (unary("KV/Range", &all), keys.len()),
-        (unary("KV/DeleteRange", &deletion(prefix, end)), 0),
+        (unary("KV/DeleteRange", &deletion("bulk/".into(), "bulk0".into())), 0),
         // Two watchers get each value twice: from its put, and from its deletion.
         (watch(single.chain([from_the_beginning(all.key, all.range_end)])), 4 * keys.len()),
     ]);
