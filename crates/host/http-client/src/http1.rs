@@ -157,9 +157,9 @@ impl Connection {
     ///
     /// # Errors
     /// The reason for a missing answer.
-    pub async fn lines(mut self, request: &Request<'_>, line_bytes_max: usize) -> Result<Lines, NoAnswer> {
-        let (head, body) = self.send(request).await?.into_parts();
-        Ok(Lines { status: head.status, _connection: self, body, read: BytesMut::new(), line_bytes_max })
+    pub async fn lines(self, request: &Request<'_>, line_bytes_max: usize) -> Result<Lines, NoAnswer> {
+        let (answer, pieces) = self.begin(request).await?.into_pieces();
+        Ok(Lines { status: answer.status, pieces, read: BytesMut::new(), line_bytes_max })
     }
 
     async fn send(&mut self, request: &Request<'_>) -> Result<Response<Incoming>, NoAnswer> {
@@ -245,6 +245,13 @@ impl Arriving {
         }
     }
 
+    /// Returns the answer without its body, which the caller reads piece by piece.
+    pub fn into_pieces(self) -> (Answer, Pieces) {
+        let (head, body) = self.response.into_parts();
+        let answer = Answer { status: head.status, headers: head.headers, body: Bytes::new() };
+        (answer, Pieces { _connection: self.connection, body })
+    }
+
     async fn read(self, bytes_max: usize) -> Result<(Answer, Option<Connection>), NoAnswer> {
         let (head, body) = self.response.into_parts();
         let (body, connection) = match Limited::new(body, bytes_max).collect().await {
@@ -256,13 +263,34 @@ impl Arriving {
     }
 }
 
+/// The body of an answer of any size.
+#[derive(Debug)]
+pub struct Pieces {
+    _connection: Connection,
+    body: Incoming,
+}
+
+impl Pieces {
+    /// Returns the next bytes, or `None` at the end of the answer.
+    ///
+    /// # Errors
+    /// The answer has ended too early.
+    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, NoAnswer> {
+        while let Some(frame) = self.body.frame().await {
+            if let Ok(data) = frame.map_err(|_| NoAnswer::Lost(CUT_OFF.to_owned()))?.into_data() {
+                return Ok(Some(data));
+            }
+        }
+        Ok(None)
+    }
+}
+
 /// Lines of a streaming answer.
 #[derive(Debug)]
 pub struct Lines {
     /// Status of the answer.
     pub status: StatusCode,
-    _connection: Connection,
-    body: Incoming,
+    pieces: Pieces,
     read: BytesMut,
     line_bytes_max: usize,
 }
@@ -282,9 +310,7 @@ impl Lines {
                 let why = format!("a line of the answer is larger than {} bytes", self.line_bytes_max);
                 return Err(NoAnswer::Lost(why));
             }
-            let Some(frame) = self.body.frame().await else { return Ok(None) };
-            let frame = frame.map_err(|_| NoAnswer::Lost(CUT_OFF.to_owned()))?;
-            let Ok(data) = frame.into_data() else { continue };
+            let Some(data) = self.pieces.next_piece().await? else { return Ok(None) };
             self.read.extend_from_slice(&data);
         }
     }

@@ -3,11 +3,13 @@
 //! A permission with the name `service` or `node` covers a range of such names. One without a name permits
 //! reading the whole catalog, and writing only the service that has the user's own name.
 
-use crate::access::{Span, grants, is_about};
+use crate::access::Span;
+use crate::grants::Grants;
 use crate::proto::Scope;
 use crate::proto::permission::Type;
 use crate::{Auth, AuthError};
 use bytes::Bytes;
+use std::sync::Arc;
 use synod_protocols::wire_format;
 
 /// A kind of name in Consul's catalog.
@@ -31,21 +33,47 @@ impl NameKind {
 
 /// A set of keys, as ranges in the form of etcd's requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(Vec<(Bytes, Bytes)>);
+struct Ranges(Vec<(Bytes, Bytes)>);
 
 wire_format!(struct Ranges(_));
 
 impl Ranges {
-    /// True if the set contains a key.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         self.0.iter().any(|(first, end)| Span::new(first, end).contains(key))
     }
+}
 
-    /// True if the set contains any key of a range.
-    pub fn overlaps(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.contains(key) || self.0.iter().any(|(first, _)| Span::new(key, range_end).contains(first))
+/// A user's permissions to read parts of Consul's data, as they were at one moment. A copy takes constant
+/// time, and a check logarithmic time.
+#[derive(Clone, Debug, Default)]
+pub struct ConsulReads(Arc<Grants>);
+
+impl ConsulReads {
+    /// True if the user may read a key.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.0.covers((Scope::ConsulKeys, ""), Span::new(key, &[]), Type::Read)
+    }
+
+    /// True if the user may read any key of a range.
+    pub fn has_keys(&self, key: &[u8], range_end: &[u8]) -> bool {
+        self.0.overlaps((Scope::ConsulKeys, ""), Span::new(key, range_end), Type::Read)
+    }
+
+    /// True if a permission names this service or node.
+    pub fn has_name(&self, kind: NameKind, name: &str) -> bool {
+        let name = name.to_ascii_lowercase();
+        self.0.covers((Scope::ConsulCatalog, kind.word()), Span::new(name.as_bytes(), &[]), Type::Read)
     }
 }
+
+/// Equal values permit the same. Others may do so too.
+impl PartialEq for ConsulReads {
+    fn eq(&self, other: &ConsulReads) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for ConsulReads {}
 
 /// A set of names, which ignores case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,23 +130,18 @@ impl Auth {
 
     /// Returns the services or nodes that a user's permissions name. An administrator needs none.
     pub fn catalog_names(&self, user: &str, kind: NameKind, access: Type) -> Names {
-        let mut ranges = Vec::new();
-        let permissions = self.users.get(user).into_iter().flat_map(|user| self.permissions(user));
-        for permission in permissions.filter(|has| grants(has, access)) {
-            if is_about(permission, (Scope::ConsulCatalog, kind.word())) {
-                ranges.push((permission.key.clone(), permission.range_end.clone()));
-            } else if is_about(permission, (Scope::ConsulCatalog, "")) && kind == NameKind::Service {
-                ranges.extend(Names::only(user).ranges.0);
-            }
+        let Some(grants) = self.users.get(user).map(|user| self.grants_of(user)) else {
+            return Names::default();
+        };
+        let mut ranges = grants.listed((Scope::ConsulCatalog, kind.word()), access);
+        if kind == NameKind::Service && grants.has((Scope::ConsulCatalog, ""), Some(access)) {
+            ranges.extend(Names::only(user).ranges.0);
         }
         Names { ranges: Ranges(ranges) }
     }
 
-    /// Returns the keys of Consul that a user's permissions let it read. An administrator needs none.
-    pub fn readable_consul_keys(&self, user: &str) -> Ranges {
-        let permissions = self.users.get(user).into_iter().flat_map(|user| self.permissions(user));
-        let readable =
-            permissions.filter(|has| is_about(has, (Scope::ConsulKeys, "")) && grants(has, Type::Read));
-        Ranges(readable.map(|has| (has.key.clone(), has.range_end.clone())).collect())
+    /// Returns the parts of Consul's data that a user's permissions let it read. An administrator needs none.
+    pub fn consul_reads(&self, user: &str) -> ConsulReads {
+        self.users.get(user).map(|user| ConsulReads(self.grants_of(user))).unwrap_or_default()
     }
 }

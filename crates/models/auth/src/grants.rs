@@ -4,6 +4,7 @@ use crate::Auth;
 use crate::access::{Span, Subject, grants};
 use crate::proto::permission::Type;
 use crate::proto::{Permission, Scope, User};
+use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +16,10 @@ const ENTRY_BYTES: usize = 96;
 const TYPES: [Type; 3] = [Type::Read, Type::Write, Type::Readwrite];
 
 /// The ranges of each scope, name and type of access. They are sorted, and do not touch each other.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Grants(BTreeMap<i32, BTreeMap<String, [Vec<Range>; TYPES.len()]>>);
 
+#[derive(Debug)]
 struct Range {
     begin: Box<[u8]>,
     /// Exclusive end, if there is one.
@@ -100,11 +102,36 @@ impl Grants {
         begin: &'a [u8],
         access: Type,
     ) -> Option<&'a [u8]> {
-        let ranges = self.of(subject).map_or(&[][..], |by_type| &by_type[access as usize]);
+        let ranges = self.ranges(subject, access);
         match ranges[..ranges.partition_point(|range| *range.begin <= *begin)].last() {
             Some(range) => range.end.as_deref().map(|end| end.max(begin)),
             None => Some(begin),
         }
+    }
+
+    /// True if the permissions cover any key of a range.
+    pub(crate) fn overlaps(&self, subject: Subject<'_>, span: Span<'_>, access: Type) -> bool {
+        let ranges = self.ranges(subject, access);
+        let next = ranges.get(ranges.partition_point(|range| *range.begin < *span.begin));
+        self.reach(subject, span.begin, access) != Some(span.begin)
+            || next.is_some_and(|range| span.contains(&range.begin))
+    }
+
+    /// Returns the covered ranges, in the form of etcd's requests.
+    pub(crate) fn listed(&self, subject: Subject<'_>, access: Type) -> Vec<(Bytes, Bytes)> {
+        let encode = |Range { begin, end }: &Range| {
+            let range_end = match end.as_deref() {
+                None => &[0][..],
+                Some(end) if end.strip_suffix(&[0]) == Some(begin) => &[],
+                Some(end) => end,
+            };
+            (Bytes::copy_from_slice(begin), Bytes::copy_from_slice(range_end))
+        };
+        self.ranges(subject, access).iter().map(encode).collect()
+    }
+
+    fn ranges(&self, subject: Subject<'_>, access: Type) -> &[Range] {
+        self.of(subject).map_or(&[], |by_type| &by_type[access as usize])
     }
 
     fn of(&self, (scope, name): Subject<'_>) -> Option<&[Vec<Range>; TYPES.len()]> {
@@ -138,7 +165,6 @@ impl PartialEq for Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use synod_protocols::Rng;
 
     #[test]
@@ -161,6 +187,13 @@ mod tests {
                 };
                 let expected = keys[at..].iter().map(Vec::as_slice).find(|key| !is_granted(key));
                 assert_eq!(merged.reach((Scope::Store, ""), &keys[at], access), expected, "{permissions:?}");
+
+                let listed = merged.listed((Scope::Store, ""), access);
+                let is_listed = listed.iter().any(|(key, end)| Span::new(key, end).contains(&keys[at]));
+                assert_eq!(is_listed, is_granted(&keys[at]), "{permissions:?}");
+                if keys[at..].iter().take_while(|key| key[0] < 7).any(|key| is_granted(key)) {
+                    assert!(merged.overlaps((Scope::Store, ""), Span::new(&keys[at], &[7]), access));
+                }
             }
         }
     }

@@ -26,7 +26,7 @@ pub mod proto {
 
 use crate::proto::{Role, Settings, User};
 use bytes::Bytes;
-pub use catalog::{NameKind, Names, Ranges};
+pub use catalog::{ConsulReads, NameKind, Names};
 pub use change::{Change, NAME_BYTES_MAX, Writes};
 pub use error::{AuthError, AuthLimit};
 pub use login::{KnownPasswords, Login, Password, Proof, Verified, basic_authorization};

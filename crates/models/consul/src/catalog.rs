@@ -9,6 +9,7 @@ use crate::blocking::Topic;
 use crate::command::{CatalogVerb, Refusal};
 use crate::draft::{Draft, Effect, Step, subtract, validate};
 use crate::footprint;
+use crate::instances::InstanceId;
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
 use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
 use std::collections::BTreeSet;
@@ -45,6 +46,13 @@ impl Draft<'_> {
     pub(crate) fn checks(&self, node: &str, service: &str) -> Step<Vec<Indexed<Check>>> {
         let ids = self.list::<String>(&named(SERVICE_CHECK, node, &[service]))?;
         ids.iter().map(|(_, id)| self.require(&named(CHECK, node, &[id]))).collect()
+    }
+
+    /// Returns the checks that decide the health of an instance: those of its node, and then its own.
+    pub(crate) fn instance_checks(&self, node: &str, service: &str) -> Step<Vec<Indexed<Check>>> {
+        let mut checks = self.checks(node, "")?;
+        checks.extend(self.checks(node, service)?);
+        Ok(checks)
     }
 
     pub(crate) fn check_row(&self, node: &str, check: Indexed<Check>) -> Step<Row> {
@@ -180,7 +188,7 @@ impl Draft<'_> {
         self.count(old.map(|old| footprint::of(&old.record)), footprint::of(node))?;
         self.put(named(NODE, &node.name, &[]), &self.indexed(old, node.clone()));
         for service in self.services(&node.name)? {
-            self.mark_service(&node.name, &service.name);
+            self.mark_service(&node.name, &service);
         }
         self.mark(&[Topic::Nodes, Topic::Node(&node.name), Topic::NodeChecks(&node.name), Topic::Checks]);
         Ok(())
@@ -206,7 +214,7 @@ impl Draft<'_> {
             Some(old) if old.record == *service => return Ok(()),
             Some(old) => {
                 self.remove(instance_key(node, old));
-                self.mark_service(node, &old.name);
+                self.mark_service(node, old);
                 // Checks show the name and the tags of their service.
                 self.mark(&[Topic::NodeChecks(node), Topic::Checks]);
             }
@@ -215,7 +223,7 @@ impl Draft<'_> {
         self.count(old.map(|old| footprint::of(&old.record)), footprint::of(service))?;
         self.put(named(SERVICE, node, &[&service.id]), &self.indexed(old, service.clone()));
         self.put(instance_key(node, service), &(node.to_owned(), service.id.clone()));
-        self.mark_service(node, &service.name);
+        self.mark_service(node, service);
         Ok(())
     }
 
@@ -223,7 +231,7 @@ impl Draft<'_> {
         self.keep_checks(node, &service.id, &[])?;
         self.remove(named(SERVICE, node, &[&service.id]));
         self.remove(instance_key(node, service));
-        self.mark_service(node, &service.name);
+        self.mark_service(node, service);
         subtract(&mut self.staged.header.catalog, footprint::of(service))
     }
 
@@ -295,8 +303,14 @@ impl Draft<'_> {
         old.map_or(Ok(()), |old| subtract(catalog, old))
     }
 
-    fn mark_service(&mut self, node: &str, name: &str) {
-        self.mark(&[Topic::Services, Topic::Node(node), Topic::Service(name), Topic::Health(name)]);
+    fn mark_service(&mut self, node: &str, service: &Service) {
+        self.mark(&[Topic::Services, Topic::Node(node), Topic::Service(&service.name)]);
+        self.mark_health(node, service);
+    }
+
+    fn mark_health(&mut self, node: &str, service: &Service) {
+        self.mark(&[Topic::Health(&service.name)]);
+        self.staged.instances.insert(InstanceId::new(&service.name, node, &service.id));
     }
 
     /// Marks a change of the checks of a service, or with an empty id of the node itself.
@@ -305,7 +319,7 @@ impl Draft<'_> {
             "" => self.services(node)?,
             id => Vec::from_iter(self.service(node, id)?),
         };
-        services.iter().for_each(|service| self.mark(&[Topic::Health(&service.name)]));
+        services.iter().for_each(|service| self.mark_health(node, service));
         self.mark(&[Topic::NodeChecks(node), Topic::Checks]);
         Ok(())
     }

@@ -4,6 +4,7 @@ use crate::author::Author;
 use crate::blocking::Topic;
 use crate::command::{Limit, Limits, Refusal};
 use crate::footprint;
+use crate::instances::InstanceId;
 use crate::layout::{self, Header, NAME_BYTES_MAX, Usage};
 use crate::records::{Index, Indexed};
 use bytes::Bytes;
@@ -58,6 +59,8 @@ pub(crate) struct Staged {
     pub(crate) effects: Vec<Effect>,
     /// Changed topics. True for those that need a mark.
     pub(crate) topics: BTreeMap<Vec<u8>, bool>,
+    /// The instances whose health or definition has changed.
+    pub(crate) instances: BTreeSet<InstanceId>,
     /// Leases of the sessions that end directly after these changes, with the same index.
     pub(crate) ending: BTreeSet<i64>,
 }

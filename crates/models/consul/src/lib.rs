@@ -23,6 +23,7 @@ pub mod dns;
 mod draft;
 mod footprint;
 mod identity;
+mod instances;
 mod keys;
 mod layout;
 mod listing;
@@ -42,6 +43,7 @@ pub use command::{
 };
 pub use credentials::without_credentials;
 pub use identity::{Agent, Role};
+pub use instances::ChangedInstance;
 pub use layout::{Counts, KEY_BYTES_MAX};
 pub use listing::{ListReader, Listing};
 pub use model::{Consul, ConsulView, PREFIX};

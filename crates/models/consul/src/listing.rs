@@ -47,12 +47,15 @@ pub struct ListReader {
     has_begun: bool,
     /// Key of the table at which the next part begins.
     from: Bytes,
-    /// Number of keys that were visited in the folder of the last item.
+    /// The last folder that was listed.
+    folder: Option<Bytes>,
+    /// Number of keys that were visited in that folder.
     passed: u64,
     items: Vec<Item>,
     items_bytes: usize,
     index: Index,
     work: Usage,
+    needs_only_index: bool,
 }
 
 impl Listing {
@@ -94,6 +97,19 @@ impl ListReader {
         self.items_bytes.max(self.work.bytes as usize)
     }
 
+    /// Takes the records so far. The answer has only those that follow.
+    pub fn take_items(&mut self) -> Vec<Item> {
+        self.items_bytes = 0;
+        self.work = Usage::default();
+        mem::take(&mut self.items)
+    }
+
+    /// Drops the records, and reads no more of them than the index of the answer needs.
+    pub fn keep_only_index(&mut self) {
+        self.needs_only_index = true;
+        self.take_items();
+    }
+
     /// Reads the next part. `draft` is an unused one.
     pub(crate) fn read_part(
         &mut self,
@@ -109,6 +125,10 @@ impl ListReader {
             if let Kind::Services { node: Some(name) } = &listing.kind {
                 self.items.extend(draft.node(name)?.map(|node| Row { node, ..Row::default() }.into()));
             }
+        }
+        // Only keys have indexes that the marks do not cover.
+        if self.needs_only_index && !matches!(listing.kind, Kind::Entries | Kind::Keys { .. }) {
+            return Ok(Some(Answer { index: self.index, items: Vec::new() }));
         }
         draft.work.set(self.work);
         draft.limit(limits);
@@ -140,22 +160,27 @@ impl ListReader {
         key: &Bytes,
         value: &Bytes,
     ) -> Step<Option<Bytes>> {
-        let mut item = draft.listed(&listing.kind, key.slice(1..), value.clone())?;
+        let mut item = match self.needs_only_index {
+            true => draft.entry(key.slice(1..), value.clone(), false)?,
+            false => draft.listed(&listing.kind, key.slice(1..), value.clone())?,
+        };
         if let Item::Entry(entry) = &mut item {
             self.index = self.index.max(entry.modify_index);
             if let Some(folder) = listing.folder_of(key) {
                 *entry = Entry { key: folder.slice(1..), ..Entry::default() };
-                if self.items.last() == Some(&item) {
+                if self.folder.replace(folder.clone()).is_some_and(|last| last == folder) {
                     self.passed += 1;
                     return Ok((self.passed >= PASSED_KEYS_MAX).then(|| end_of_prefix(&folder)));
                 }
             }
         }
 
-        draft.charge_pair(key, value)?;
         self.passed = 1;
-        self.items_bytes += item.bytes();
-        self.items.push(item);
+        if !self.needs_only_index {
+            draft.charge_pair(key, value)?;
+            self.items_bytes += item.bytes();
+            self.items.push(item);
+        }
         Ok(None)
     }
 }
@@ -180,11 +205,7 @@ impl Draft<'_> {
             Kind::Checks => self.check_row(&node(), decode(value)?)?,
             Kind::Instances { with_checks } => {
                 let (node, id): (String, String) = decode(value)?;
-                let mut checks = Vec::new();
-                if *with_checks {
-                    checks = self.checks(&node, "")?;
-                    checks.extend(self.checks(&node, &id)?);
-                }
+                let checks = if *with_checks { self.instance_checks(&node, &id)? } else { Vec::new() };
                 Row { node: self.registered(&node)?, service: self.service(&node, &id)?, checks }
             }
         };

@@ -6,6 +6,7 @@ use crate::catalog::{check_footprint, shortened};
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, check_work, corrupt, decode};
 use crate::footprint;
+use crate::instances::{ChangedInstance, InstanceLog};
 use crate::layout::{self, Counts, HEADER, Header, Usage};
 use crate::listing::{ListReader, Listing};
 use crate::mark_cache::MarkCache;
@@ -36,6 +37,7 @@ pub struct Consul {
     stored: Header,
     changes: Changes,
     marks: MarkCache,
+    instances: InstanceLog,
 }
 
 /// The records of a [`Consul`] at one moment.
@@ -63,7 +65,15 @@ impl ConsulView {
 
 impl Consul {
     fn new(table: Table, header: Header) -> Consul {
-        Consul { table, header, stored: header, changes: Changes::default(), marks: MarkCache::default() }
+        let instances = InstanceLog::after(header.index);
+        Consul {
+            table,
+            header,
+            stored: header,
+            changes: Changes::default(),
+            marks: MarkCache::default(),
+            instances,
+        }
     }
 
     /// Answers a query from the applied state.
@@ -114,6 +124,26 @@ impl Consul {
     pub fn catalog_index(&self, query: &Query) -> Result<Index, ModelError> {
         let (topic, is_prefix) = Topic::of(query);
         required(self.draft().marked(&topic, is_prefix))
+    }
+
+    /// Returns the instances of a service that have changed since the state had the [index](Consul::index)
+    /// `since`. Returns `None` if the member no longer knows them, or if they exceed the limits.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn changed_instances(
+        &self,
+        service: &str,
+        since: Index,
+        limits: Limits,
+    ) -> Result<Option<Vec<ChangedInstance>>, ModelError> {
+        // A repair can replace the state with an earlier one.
+        let Some(ids) = self.instances.since(service, since).filter(|_| since <= self.header.index) else {
+            return Ok(None);
+        };
+        let draft = self.draft();
+        draft.limit(limits);
+        Ok(split(ids.into_iter().map(|id| draft.changed_instance(id)).collect())?.ok())
     }
 
     /// Returns the changes since the last call, see [`crate::blocking`].
@@ -407,6 +437,7 @@ impl Consul {
             }
             self.changes.record(topic);
         }
+        staged.instances.into_iter().for_each(|instance| self.instances.record(index, instance));
         for lease in staged.ending {
             let mut draft = Draft::new(&self.table, self.header, index);
             required(draft.end_session(lease))?;
@@ -449,6 +480,7 @@ impl DataModel for Consul {
         self.table.reload()?;
         self.header = load_header(&self.table)?;
         self.stored = self.header;
+        self.instances = InstanceLog::after(self.header.index);
         self.changes = Changes::everything();
         Ok(())
     }

@@ -64,7 +64,7 @@ async fn respond(
     if !shared.serves(client) {
         return failure(&query, ResponseCode::Refused);
     }
-    match relay(shared, RelayKind::Lookup, &request, None).await {
+    match relay(shared, RelayKind::Lookup, &request, None).await.map(|it| it.answer) {
         Ok(answer) if answer.status == StatusCode::OK => Some(answer.body.into()),
         Ok(answer) if answer.status == StatusCode::FORBIDDEN => failure(&query, ResponseCode::Refused),
         _ => failure(&query, ResponseCode::ServFail),

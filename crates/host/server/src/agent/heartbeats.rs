@@ -111,7 +111,7 @@ async fn send(shared: &Shared, member: &str, heartbeat: Heartbeat) -> (Heartbeat
         body: &heartbeat.to_bytes(),
     };
     let answer = match shared.members.send(member, &request, None).await {
-        Ok(answer) => answer,
+        Ok(response) => response.answer,
         Err(why) => return (HeartbeatResult::Failed, Some(why.to_string())),
     };
     let result = relayed::heartbeat_result(answer.status.as_u16(), answer.body.clone());
@@ -144,7 +144,7 @@ async fn publish(
         headers: &shared.headers_for(&token),
         body: &publication.to_bytes(),
     };
-    let Ok(answer) = shared.members.send(&member, &request, None).await else {
+    let Ok(answer) = shared.members.send(&member, &request, None).await.map(|it| it.answer) else {
         return PublicationResult::Failed;
     };
     let result = relayed::publication_result(answer.status.as_u16(), &answer.body);

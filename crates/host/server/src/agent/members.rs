@@ -6,13 +6,16 @@ use std::future::pending;
 use std::time::Duration;
 use synod_consul::agent::{Contact, Failure, Relay, RelayKind, Timing};
 use synod_consul::api::relayed;
-use synod_http_client::http1::{Answer, Connection, NoAnswer, Pool, Request};
+use synod_http_client::http1::{Answer, Connection, NoAnswer, Pieces, Pool, Request};
 use synod_runtime::tls::{Client, Protocol, dial};
 use synod_service::member::sharing::Resource;
 use tokio::time::timeout;
 
-/// Maximum size of a response, in bytes. A larger one fails its request.
+/// Maximum size of a response to the agent itself, in bytes. A larger one fails its request.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of a response to an application that is read whole, in bytes, so that another member can be
+/// asked if it breaks off. A larger one is forwarded as it arrives.
+const WHOLE_BYTES_MAX: usize = 16 << 20;
 /// Size of a response above which its connection is closed, in bytes, because it would keep a large buffer.
 const REUSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum duration of a relayed request, which exceeds that of the longest blocking query.
@@ -22,6 +25,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(660);
 pub(super) struct Members {
     tls: Option<Client>,
     idle: Pool<Route>,
+}
+
+/// A member's response.
+pub(super) struct Relayed {
+    pub answer: Answer,
+    /// The body, if it is too large for the answer. Only requests with a payer get such responses.
+    pub pieces: Option<Pieces>,
 }
 
 #[derive(PartialEq)]
@@ -74,7 +84,7 @@ impl Members {
         member: &str,
         request: &Request<'_>,
         payer: Option<&Account>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<Relayed, NoAnswer> {
         if let Some(connection) = self.idle.take(&Route::of(member, request)) {
             match self.send_on(member, connection, request, payer).await {
                 Err(NoAnswer::NotSent(_)) => {}
@@ -100,16 +110,17 @@ impl Members {
         connection: Connection,
         request: &Request<'_>,
         payer: Option<&Account>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<Relayed, NoAnswer> {
         // If the member's machine has restarted, each other connection would lose a request too.
-        let (answer, connection) =
+        let (response, connection) =
             exchange(connection, request, payer).await.inspect_err(|_| self.close(member))?;
-        if answer.status == relayed::UNAVAILABLE {
+        if response.answer.status == relayed::UNAVAILABLE {
             self.close(member);
-        } else if answer.body.len() <= REUSE_BYTES_MAX {
+        } else if let Some(connection) = connection.filter(|_| response.answer.body.len() <= REUSE_BYTES_MAX)
+        {
             self.idle.keep(Route::of(member, request), connection);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -119,7 +130,7 @@ pub(super) async fn relay(
     kind: RelayKind,
     request: &Request<'_>,
     payer: Option<&Account>,
-) -> Result<Answer, NoAnswer> {
+) -> Result<Relayed, NoAnswer> {
     let contact = || Contact::clone(&shared.contact.borrow());
     let silence = || NoAnswer::Lost("the member does not respond".to_owned());
     let attempts = async {
@@ -131,7 +142,7 @@ pub(super) async fn relay(
                 () = deadline_of(shared, &relay) => Err(silence()),
             };
             let failure = match &result {
-                Ok(answer) if answer.status != relayed::UNAVAILABLE => return result,
+                Ok(Relayed { answer, .. }) if answer.status != relayed::UNAVAILABLE => return result,
                 Ok(_) | Err(NoAnswer::NotSent(_)) => Failure::NotExecuted,
                 Err(NoAnswer::Lost(_)) => Failure::Unknown,
             };
@@ -147,15 +158,21 @@ async fn exchange(
     connection: Connection,
     request: &Request<'_>,
     payer: Option<&Account>,
-) -> Result<(Answer, Connection), NoAnswer> {
+) -> Result<(Relayed, Option<Connection>), NoAnswer> {
     let arriving = connection.begin(request).await?;
-    let bytes = arriving.bytes().unwrap_or(usize::MAX).min(RESPONSE_BYTES_MAX);
+    let bytes = arriving.bytes().unwrap_or(usize::MAX);
+    if payer.is_some() && bytes > WHOLE_BYTES_MAX {
+        let (answer, pieces) = arriving.into_pieces();
+        return Ok((Relayed { answer, pieces: Some(pieces) }, None));
+    }
+
     // The HTTP server counts the response once it is complete.
     let _charge = match payer {
         Some(payer) => Some(payer.reserve(Resource::Responses, bytes).await),
         None => None,
     };
-    arriving.finish(RESPONSE_BYTES_MAX).await
+    let (answer, connection) = arriving.finish(RESPONSE_BYTES_MAX).await?;
+    Ok((Relayed { answer, pieces: None }, Some(connection)))
 }
 
 async fn deadline_of(shared: &Shared, relay: &Relay) {

@@ -1,14 +1,15 @@
 //! The HTTP requests of applications. Most are relayed, each with its own token.
 
-use super::members::relay;
+use super::members::{Relayed, relay};
 use super::{Shared, local};
-use crate::api::consul::{authorization, redirect, reply_of, response};
+use crate::api::consul::{authorization, check_namespace, redirect, reply_of, response};
 use crate::config::HTTP_HEADER_BYTES_MAX;
 use crate::net::grpc::SEQUENCER;
 use crate::net::http1::{self, Bounds, Content};
-use crate::net::{ClientConnection, Upload};
+use crate::net::{Account, ClientConnection, Upload};
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::stream;
 use http::header::{AUTHORIZATION, CONNECTION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
@@ -19,7 +20,7 @@ use std::time::Duration;
 use synod_console::origin::Policy;
 use synod_consul::agent::{RelayKind, Token};
 use synod_consul::api::{self, Cluster, Description, ENDPOINTS, Endpoint, Reply, relayed};
-use synod_http_client::http1::{self as client, Answer, NoAnswer};
+use synod_http_client::http1::{self as client, Answer, NoAnswer, Pieces};
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
 use synod_runtime::tls::Stream;
 use tokio::net::TcpStream;
@@ -29,7 +30,7 @@ use tokio::time::timeout;
 static HEADERS: [HeaderName; 3] = [HeaderName::from_static("x-consul-token"), AUTHORIZATION, SEQUENCER];
 /// Time within which the next request must begin. Clients keep idle connections for their renewals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
-/// Time within which a client must send its body, and read some of its response.
+/// Time within which a client must send its body, and a client or a member must continue with a response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of values in the JSON of a registration, as on a member by default. More are refused.
 const JSON_VALUES_MAX: usize = 100_000;
@@ -78,6 +79,7 @@ async fn answer(
     let (head, body) = request.into_parts();
     let (position, rest) = Endpoint::find(head.method.as_str(), head.uri.path())?;
     let endpoint = &ENDPOINTS[position];
+    check_namespace(&head.headers)?;
     if endpoint.is_internal() {
         return Err(Reply::text(404, "This is an agent, and not a member"));
     }
@@ -109,10 +111,10 @@ async fn answer(
     let kind = endpoint.relay_kind();
     let relaying = relay(shared, kind, &request, Some(&connection.memory));
     if !endpoint.describes_agent() {
-        return Ok(convert(relaying.await.map_err(|why| failure(kind, &why))?));
+        return Ok(convert(relaying.await.map_err(|why| failure(kind, &why))?, &connection.memory));
     }
     match shared.unless_failing(relaying).await {
-        Some(Ok(answer)) if !answer.status.is_server_error() => Ok(convert(answer)),
+        Some(Ok(it)) if !it.answer.status.is_server_error() => Ok(convert(it, &connection.memory)),
         _ => Ok(response(Description::Agent.reply(&local::site(shared).await, &Cluster::default()))),
     }
 }
@@ -150,8 +152,12 @@ fn relayed_headers(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-fn convert(Answer { status, mut headers, body }: Answer) -> Response<Content> {
-    let mut response = Response::new(Content::Whole(Some(body).filter(|body| !body.is_empty())));
+fn convert(Relayed { answer, pieces }: Relayed, memory: &Account) -> Response<Content> {
+    let Answer { status, mut headers, body } = answer;
+    let mut response = Response::new(match pieces {
+        Some(pieces) => Content::counted_stream(stream::try_unfold(pieces, next_piece), memory),
+        None => Content::Whole(Some(body).filter(|body| !body.is_empty())),
+    });
     headers.remove(CONNECTION);
     headers.remove(TRANSFER_ENCODING);
     *response.headers_mut() = headers;
@@ -159,6 +165,11 @@ fn convert(Answer { status, mut headers, body }: Answer) -> Response<Content> {
     *response.status_mut() =
         if status == relayed::UNAVAILABLE { StatusCode::INTERNAL_SERVER_ERROR } else { status };
     response
+}
+
+async fn next_piece(mut pieces: Pieces) -> Result<Option<(Bytes, Pieces)>, axum::BoxError> {
+    let piece = timeout(TRANSFER_TIMEOUT, pieces.next_piece()).await??;
+    Ok(piece.map(|piece| (piece, pieces)))
 }
 
 fn failure(kind: RelayKind, why: &NoAnswer) -> Reply {

@@ -65,7 +65,11 @@ pub(super) async fn ask_about(shared: &Shared, token: &Token) -> Option<Answer> 
         headers: &shared.headers_for(token),
         body: &Bytes::new(),
     };
-    shared.unless_failing(relay(shared, RelayKind::Idempotent, &request, None)).await?.ok()
+    shared
+        .unless_failing(relay(shared, RelayKind::Idempotent, &request, None))
+        .await?
+        .ok()
+        .map(|it| it.answer)
 }
 
 pub(super) fn ticket_in(answer: &Answer) -> Option<Token> {

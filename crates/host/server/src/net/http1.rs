@@ -2,16 +2,16 @@
 
 use super::connections::{ClientConnection, InProgress};
 use super::half_close::HalfClose;
-use super::memory::{CALL_BYTES, PIECE_BYTES};
+use super::memory::{Account, CALL_BYTES, PIECE_BYTES};
 use super::origin;
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::stream;
+use futures_util::{FutureExt, TryStream, TryStreamExt, stream};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use send_wrapper::SendWrapper;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -201,12 +201,12 @@ struct Counted {
 
 impl Body for Counted {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = axum::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Counted { content, request } = self.get_mut();
         if let Content::Whole(Some(bytes)) = content
             && bytes.len() > PIECE_BYTES
@@ -240,6 +240,22 @@ impl Content {
         Content::Stream(axum::body::Body::from_stream(pieces))
     }
 
+    /// Creates a body whose parts count as unread until they are sent. An error closes the connection, so
+    /// that the client notices the missing end.
+    pub(crate) fn counted_stream(
+        parts: impl TryStream<Ok = Bytes, Error: Into<axum::BoxError>> + 'static,
+        memory: &Account,
+    ) -> Content {
+        let memory = memory.clone();
+        let pieces = parts.map_err(Into::into).map_ok(move |part| {
+            let unread =
+                |piece| Ok::<_, axum::BoxError>(memory.unread(Resource::Responses, part.slice_ref(piece)));
+            stream::iter(Vec::from_iter(part.chunks(PIECE_BYTES).map(unread)))
+        });
+        // The body never leaves this thread, but `axum` requires `Send`.
+        Content::Stream(axum::body::Body::from_stream(SendWrapper::new(pieces.try_flatten())))
+    }
+
     /// Converts a response of the router, whose body has lost its type.
     pub(crate) async fn from_router(response: axum::response::Response) -> Response<Content> {
         let (head, body) = response.into_parts();
@@ -253,15 +269,15 @@ impl Content {
 
 impl Body for Content {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = axum::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         match self.get_mut() {
             Content::Whole(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
-            Content::Stream(body) => Pin::new(body).poll_frame(cx).map(|frame| frame?.ok().map(Ok)),
+            Content::Stream(body) => Pin::new(body).poll_frame(cx),
         }
     }
 

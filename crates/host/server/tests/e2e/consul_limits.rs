@@ -3,9 +3,11 @@
 use crate::client::{exchange, page};
 use crate::common::*;
 use crate::consul::{address, await_blocked, open_ports, surely};
+use crate::consul_agent::Agent;
 use crate::limit_options::refusals;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use synod_server::Config;
 
@@ -152,4 +154,36 @@ fn a_size_that_no_request_may_have_stops_the_start() {
     (config.consul_value_size_max, config.zookeeper.request_size_max) = (2 << 20, 2 << 20);
     assert_eq!(config.validate().expect_err("too large").len(), 2);
     assert_eq!(Config { request_size_max: 2 << 20, ..config }.validate(), Ok(()));
+}
+
+#[test]
+fn a_tree_that_is_too_large_to_hold_is_listed_completely_or_visibly_cut_off() {
+    const KEYS: usize = 72;
+    let mut cluster = Cluster::with(1, |config| {
+        open_ports(config);
+        (config.memory, config.response_timeout) = (256 << 20, TIMEOUT);
+    });
+    let config = &cluster.configs[0].clone();
+    (0..KEYS).for_each(|key| _ = surely(config, "PUT", &format!("kv/tree/{key}"), &text(500_000)));
+    let agent = Agent::start(&cluster, |_| {});
+    let begin_list = |version: &str| {
+        let mut stream = TcpStream::connect(address(&agent.ports)).expect("the port is open");
+        let request = format!("GET /v1/kv/tree/?recurse HTTP/{version}\r\nhost: localhost\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("sent");
+        stream.peek(&mut [0]).expect("the response begins");
+        stream
+    };
+
+    // HTTP/1.0 has no chunks.
+    let response = std::io::read_to_string(begin_list("1.0")).expect("a response");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a body");
+    assert!(head.contains("x-consul-index") && !head.contains("content-length"), "{head}");
+    assert_eq!(serde_json::from_str::<Vec<IgnoredAny>>(body).expect("a list").len(), KEYS);
+
+    let mut unread = begin_list("1.1");
+    cluster.down(0);
+    let mut received = Vec::new();
+    // Ignore errors: the connection may be reset.
+    let _ = unread.read_to_end(&mut received);
+    assert!(received.starts_with(b"HTTP/1.1 200") && !received.ends_with(b"0\r\n\r\n"));
 }

@@ -42,7 +42,7 @@ fn a_removed_member_that_keeps_running_fails_and_only_then_can_be_forced_to_leav
 }
 
 #[test]
-fn dns_reads_a_large_service_again_only_after_it_has_changed() {
+fn dns_keeps_the_records_of_a_large_service_until_it_has_changed() {
     let client = cluster(1);
     let register = |number: u8, status: &str| {
         let check = json!({"Name": "up", "Status": status});
@@ -63,4 +63,9 @@ fn dns_reads_a_large_service_again_only_after_it_has_changed() {
 
     register(3, "critical");
     assert_eq!([first.ipv4.len(), resolve().ipv4.len()], [20, 19]);
+
+    // These are too many for an update.
+    (0..=255).for_each(|number| register(number, "warning"));
+    register(0, "critical");
+    assert_eq!(resolve().ipv4.len(), 255);
 }

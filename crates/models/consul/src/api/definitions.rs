@@ -1,6 +1,6 @@
 //! Bodies of requests: sessions, transactions and registrations.
 
-use super::fields::{Fields, duration};
+use super::fields::{Fields, duration, is_blank};
 use super::{Parsed, Reply, Request, bad, unsupported};
 use crate::catalog::OUTPUT_BYTES_MAX;
 use crate::command::{CatalogVerb, Op, Verb};
@@ -53,7 +53,9 @@ pub(super) fn session(request: &Request<'_>, body: Fields<'_>) -> Parsed<Session
         checks.push(MEMBER_CHECK.to_owned());
     }
     for check in body.list("ServiceChecks")? {
-        checks.push(Fields::of(check)?.text("ID")?);
+        let check = Fields::of(check)?;
+        check_namespace(check)?;
+        checks.push(check.text("ID")?);
     }
     Ok(Session {
         id: SessionId((request.random)()),
@@ -69,7 +71,7 @@ pub(super) fn session(request: &Request<'_>, body: Fields<'_>) -> Parsed<Session
 }
 
 /// Parses an operation of a transaction.
-pub(super) fn op(value: &Value) -> Parsed<Op> {
+pub(super) fn op(request: &Request<'_>, value: &Value) -> Parsed<Op> {
     let outer = Fields::of(value)?;
     let kinds: Vec<_> =
         ["KV", "Node", "Service", "Check"].into_iter().filter(|kind| outer.has(kind)).collect();
@@ -89,8 +91,12 @@ pub(super) fn op(value: &Value) -> Parsed<Op> {
         other => return bad(format!("unknown {kind} verb \"{other}\"")),
     };
     Ok(match kind {
-        "Node" => Op::Node { verb, node: node(record, "Meta")? },
+        "Node" => {
+            request.check_datacenter(&record.text("Datacenter")?)?;
+            Op::Node { verb, node: node(record, "Meta")? }
+        }
         "Service" => Op::Service { verb, node: fields.text("Node")?, service: service(record, "Service")? },
+        _ if verb.sets() => Op::Check { verb, node: record.text("Node")?, check: catalog_check(record)? },
         _ => Op::Check { verb, node: record.text("Node")?, check: check(record)? },
     })
 }
@@ -115,7 +121,7 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
         if !own.is_empty() && !own.eq_ignore_ascii_case(&node) {
             return Err(Reply::text(500, format!("check node \"{own}\" does not match node \"{node}\"")));
         }
-        ops.push(Op::Check { verb, node: node.clone(), check: check(fields)? });
+        ops.push(Op::Check { verb, node: node.clone(), check: catalog_check(fields)? });
     }
     Ok(ops)
 }
@@ -123,6 +129,7 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
 pub(super) fn catalog_deregistration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
     request.check_datacenter(&body.text("Datacenter")?)?;
     check_namespace(body)?;
+    refuse_any(body, "deregistrations", &["PeerName"])?;
     let node = provided(body.text("Node")?, "node")?;
     let verb = CatalogVerb::Delete;
     Ok(vec![if body.has("ServiceID") {
@@ -246,7 +253,7 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
     if has_sidecar || ["Kind", "Connect", "Proxy"].iter().any(|field| fields.has(field)) {
         return Err(unsupported("the service mesh"));
     }
-    refuse_any(fields, "services", &["Ports", "SocketPath", "Locality", "PeerName"])?;
+    refuse_any(fields, "services", &["Ports", "SocketPath", "Locality", "PeerName", "AI"])?;
     let mut tagged_addresses = Vec::new();
     for (tag, value) in fields.object("TaggedAddresses")?.entries() {
         let place = Fields::of(value)?;
@@ -284,9 +291,12 @@ fn checks<'a>(request: &Request<'_>, body: Fields<'a>, names: &[&str]) -> Parsed
 
 fn check(fields: Fields<'_>) -> Parsed<Check> {
     check_namespace(fields)?;
-    // Nobody would run such a check, so it would keep its first status.
-    let targets = ["HTTP", "TCP", "UDP", "GRPC", "H2PING", "OSService"];
-    refuse_any(fields.object("Definition")?, "a check's Definition", &targets)?;
+    refuse_any(fields, "checks", &["PeerName"])?;
+    // Nobody would run such a check, so it would keep its first status. Go's client always sends durations.
+    let definition = fields.object("Definition")?;
+    if definition.entries().any(|(_, value)| !is_blank(value) && value != "0s") {
+        return Err(unsupported("checks with a Definition"));
+    }
     Ok(Check {
         id: fields.first_text(&["ID", "CheckID", "Name"])?,
         name: fields.text("Name")?,
@@ -296,6 +306,12 @@ fn check(fields: Fields<'_>) -> Parsed<Check> {
         output: fields.text("Output")?,
         ..Check::default()
     })
+}
+
+/// Parses a check whose client writes its results into the catalog.
+fn catalog_check(fields: Fields<'_>) -> Parsed<Check> {
+    refuse_any(fields, "checks in the catalog", &["Type", "Interval", "Timeout", "ExposedPort"])?;
+    check(fields)
 }
 
 /// Parses a check that an agent runs.
@@ -391,13 +407,10 @@ fn refuse_any(fields: Fields<'_>, what: &str, names: &[&str]) -> Parsed<()> {
     found.map_or(Ok(()), |name| Err(unsupported(&format!("{what} with {name}"))))
 }
 
-/// Refuses another namespace. Ignoring it would mix the data of two.
 fn check_namespace(fields: Fields<'_>) -> Parsed<()> {
-    let is_other = |name: &&str| fields.has(name) && fields.get(name) != "default";
-    match ["Namespace", "Partition"].iter().any(is_other) {
-        true => Err(unsupported("namespaces and partitions")),
-        false => Ok(()),
-    }
+    ["Namespace", "Partition"]
+        .iter()
+        .try_for_each(|name| super::check_namespace(fields.text(name)?.as_bytes()))
 }
 
 fn maintenance_id(service: &str) -> String {

@@ -148,6 +148,9 @@ pub const ENDPOINTS: &[Endpoint] = &[
         report(r, definitions::status(&body.text("Status")?)?, &body.text("Output")?)
     }),
     endpoint("Consul PUT /v1/agent/force-leave/", Admin, |r| {
+        if r.has("wan") {
+            return Err(unsupported("federation and peering"));
+        }
         Ok(Action::ForceLeave(node(r)?, View::new(r, Form::True)?))
     }),
     // A member notices new certificates by itself, and no other setting can be reloaded.
@@ -258,11 +261,9 @@ impl Endpoint {
 fn get_key(request: &Request<'_>) -> Parsed<Action> {
     let prefix = || request.name.clone().into();
     if request.has("keys") {
-        read(
-            request,
-            Query::Keys { prefix: prefix(), separator: request.text("separator").to_owned() },
-            Form::Keys,
-        )
+        // Consul still accepts its former spelling.
+        let separator = request.text(if request.has("separator") { "separator" } else { "seperator" });
+        read(request, Query::Keys { prefix: prefix(), separator: separator.to_owned() }, Form::Keys)
     } else if request.has("recurse") {
         read(request, Query::Tree(prefix()), Form::Entries)
     } else {
@@ -299,7 +300,7 @@ fn txn(request: &Request<'_>) -> Parsed<Action> {
     let json = request.json()?;
     let Some(list) = json.as_array() else { return bad("Failed to parse body: expected a list") };
     request.site.limits.check_count("Transaction contains too many operations", list.len())?;
-    let ops: Vec<Op> = list.iter().map(definitions::op).collect::<Parsed<_>>()?;
+    let ops: Vec<Op> = list.iter().map(|op| definitions::op(request, op)).collect::<Parsed<_>>()?;
     if ops.iter().any(Op::writes) {
         return change(request, ops, Form::Txn);
     }

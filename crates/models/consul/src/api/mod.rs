@@ -5,6 +5,7 @@
 
 mod definitions;
 mod documents;
+mod encoder;
 mod endpoints;
 mod fields;
 mod filter;
@@ -15,6 +16,7 @@ mod request;
 mod view;
 
 pub use documents::{Cluster, Description};
+pub use encoder::ListEncoder;
 pub use endpoints::{ENDPOINTS, Endpoint};
 pub use limits::RequestLimits;
 pub use permissions::Readable;
@@ -142,6 +144,14 @@ impl Action {
             Action::Leave => (Operation::Leave, Rendering::Empty),
         }
     }
+}
+
+/// Checks the name of a namespace or a partition. Ignoring it would mix the data of two.
+///
+/// # Errors
+/// The response to any but the default one.
+pub fn check_namespace(name: &[u8]) -> Result<(), Reply> {
+    if matches!(name, b"" | b"default") { Ok(()) } else { Err(unsupported("namespaces and partitions")) }
 }
 
 /// True if encoding a result takes so long that it would hold up other connections.

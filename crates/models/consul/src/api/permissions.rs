@@ -4,11 +4,10 @@
 //! A list leaves out the records that are not [`Readable`].
 
 use super::Write;
-use crate::author::{Grants, Permissions};
 use crate::command::{Command, Item, Op, Query};
 use crate::records::{Check, Index, Probe};
 use bytes::Bytes;
-use synod_auth::{Auth, AuthError, NameKind, PermissionType, Ranges, Scope};
+use synod_auth::{Auth, AuthError, ConsulReads, NameKind, PermissionType, Scope};
 use synod_replica::map::end_of_prefix;
 
 /// The part of a list that a user may see.
@@ -17,10 +16,8 @@ pub enum Readable {
     /// All of it.
     #[default]
     All,
-    /// These keys, and the folders that may contain them.
-    Keys(Ranges),
-    /// These services and nodes.
-    Catalog(Grants),
+    /// The keys, services and nodes that these permissions name, and the folders that may contain such keys.
+    Granted(ConsulReads),
 }
 
 impl Readable {
@@ -28,12 +25,13 @@ impl Readable {
         match (self, item) {
             (Readable::All, _) => true,
             // Only a folder has no index.
-            (Readable::Keys(ranges), Item::Entry(folder)) if folder.create_index == Index(0) => {
-                ranges.overlaps(&folder.key, &range_end(&folder.key))
+            (Readable::Granted(reads), Item::Entry(folder)) if folder.create_index == Index(0) => {
+                reads.has_keys(&folder.key, &range_end(&folder.key))
             }
-            (Readable::Keys(ranges), Item::Entry(entry)) => ranges.contains(&entry.key),
-            (Readable::Catalog(grants), Item::Row(row)) => {
-                grants.can_read(&row.node.name, row.service.as_deref())
+            (Readable::Granted(reads), Item::Entry(entry)) => reads.has_key(&entry.key),
+            (Readable::Granted(reads), Item::Row(row)) => {
+                reads.has_name(NameKind::Node, &row.node.name)
+                    || row.service.as_ref().is_some_and(|it| reads.has_name(NameKind::Service, &it.name))
             }
             _ => false,
         }
@@ -70,21 +68,19 @@ impl Query {
 
     /// Returns the part of the result that a user may see, if the query is [permitted](Query::permit).
     pub fn readable(&self, users: &Auth, user: Option<&str>) -> Readable {
-        let keys = |prefix| match Subject::Prefix(prefix).check(users, user, PermissionType::Read) {
+        let part_of = |subject: Subject<'_>| match subject.check(users, user, PermissionType::Read) {
             Ok(()) => Readable::All,
-            Err(_) => Readable::Keys(users.readable_consul_keys(user.unwrap_or_default())),
+            Err(_) => Readable::Granted(users.consul_reads(user.unwrap_or_default())),
         };
         match self {
-            Query::Tree(prefix) | Query::Keys { prefix, .. } => keys(prefix),
-            Query::Locks => keys(b""),
+            Query::Tree(prefix) | Query::Keys { prefix, .. } => part_of(Subject::Prefix(prefix)),
+            Query::Locks => part_of(Subject::Prefix(b"")),
             Query::Nodes
             | Query::Agents
             | Query::Services
             | Query::Checks
             | Query::NodeServices(_)
-            | Query::NodeChecks(_) => {
-                Permissions::of(users, user).reads.map_or(Readable::All, Readable::Catalog)
-            }
+            | Query::NodeChecks(_) => part_of(Subject::Catalog),
             _ => Readable::All,
         }
     }
@@ -130,8 +126,8 @@ impl Subject<'_> {
             Subject::Key(key) => users.check_consul_keys(user, (key, b""), access),
             Subject::Prefix(key) => users.check_consul_keys(user, (key, &range_end(key)), access),
             Subject::SomeKeys(key) => Subject::Prefix(key).check(users, user, access).or_else(|denial| {
-                let readable = users.readable_consul_keys(user.unwrap_or_default());
-                if readable.overlaps(key, &range_end(key)) { Ok(()) } else { Err(denial) }
+                let readable = users.consul_reads(user.unwrap_or_default());
+                if readable.has_keys(key, &range_end(key)) { Ok(()) } else { Err(denial) }
             }),
             Subject::Name(kind, name) => users.check_catalog_name(user, kind, name, access),
             Subject::MemberProbe => users.check_admin(user),

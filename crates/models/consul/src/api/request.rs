@@ -1,7 +1,7 @@
 //! Parameters of a request.
 
 use super::fields::duration;
-use super::{Blocking, Parsed, Read, Reply, RequestLimits, bad, unsupported};
+use super::{Blocking, Parsed, Read, Reply, RequestLimits, bad, check_namespace, unsupported};
 use crate::command::{Limit, Query};
 use crate::identity::Agent;
 use crate::records::Index;
@@ -59,11 +59,12 @@ impl<'a> Request<'a> {
             return Err(Reply::text(400, why).at(Limit::Fixed.name()));
         }
         let request = Request { site, name: decoded(rest)?, parameters, body, random };
-        request.check_datacenter(request.text("dc"))?;
-        if ["ns", "partition"].iter().any(|name| !matches!(request.text(name), "" | "default")) {
-            return Err(unsupported("namespaces and partitions"));
+        ["dc", "datacenter"].iter().try_for_each(|name| request.check_datacenter(request.text(name)))?;
+        ["ns", "partition"].iter().try_for_each(|name| check_namespace(request.text(name).as_bytes()))?;
+        if !matches!(request.text("segment"), "" | "_all") {
+            return Err(unsupported("network segments"));
         }
-        if ["peer", "sameness-group"].iter().any(|name| !request.text(name).is_empty()) {
+        if ["peer", "sameness-group", "sg"].iter().any(|name| !request.text(name).is_empty()) {
             return Err(unsupported("federation and peering"));
         }
         Ok(request)

@@ -1,14 +1,12 @@
 //! Selection and form of results.
 
 use super::filter::{ANY_KEY, Filter};
-use super::{Parsed, Readable, Reply, Request, bad, documents, relayed};
-use crate::catalog::unknown;
+use super::{ListEncoder, Parsed, Readable, Reply, Request, bad, documents, relayed};
 use crate::command::{Item, Limit, Refusal, Response};
 use crate::records::{
     Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status, TaggedAddress,
 };
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum size of a response that `?pretty` indents, in bytes. A larger one stays compact, because it would
 /// have to be parsed again as a whole.
@@ -57,14 +55,14 @@ pub(super) enum Form {
 pub struct View {
     pub(super) form: Form,
     /// The end of the path.
-    name: String,
-    datacenter: String,
+    pub(super) name: String,
+    pub(super) datacenter: String,
     tags: Vec<String>,
     node_meta: Pairs,
     only_passing: bool,
     filters: Vec<Filter>,
     is_pretty: bool,
-    readable: Readable,
+    pub(super) readable: Readable,
 }
 
 impl View {
@@ -107,7 +105,7 @@ impl View {
     pub fn reply(&self, result: &Response) -> Reply {
         let mut reply = match result {
             _ if self.form == Form::Published => relayed::published(result),
-            Ok(items) => self.success(&Vec::from_iter(items.iter().filter(|it| self.readable.includes(it)))),
+            Ok(items) => self.success(items),
             Err(refusal) => self.failure(refusal),
         };
         if self.is_pretty
@@ -120,7 +118,7 @@ impl View {
         reply
     }
 
-    fn failure(&self, refusal: &Refusal) -> Reply {
+    pub(super) fn failure(&self, refusal: &Refusal) -> Reply {
         let text = |status| Reply::text(status, refusal.to_string());
         let status = match (refusal, &self.form) {
             (Refusal::Failed(all), Form::Txn) => {
@@ -139,49 +137,22 @@ impl View {
         text(status)
     }
 
-    fn success(&self, items: &[&Item]) -> Reply {
-        let by = |field: &str| -> Value {
-            self.selected(items)
-                .map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one))
-                .collect()
-        };
-        let node = |row: &Row, services: Value| {
-            Value::from_iter([("Node", documents::node(&row.node, &self.datacenter)), ("Services", services)])
-        };
-        Reply::json(&match (&self.form, items.first().copied()) {
-            (Form::Empty, _) => return Reply::text(200, ""),
-            (Form::Entries | Form::Raw | Form::Keys, None) => return Reply::text(404, ""),
-            (Form::Renewed, None) => {
-                return Reply::text(404, format!("Session id '{}' not found", self.name));
+    fn success(&self, items: &[Item]) -> Reply {
+        match (&self.form, items.iter().find(|item| self.readable.includes(item))) {
+            (Form::Empty, _) => Reply::text(200, ""),
+            (Form::True, _) => Reply::json(&true.into()),
+            (Form::Raw, Some(Item::Entry(entry))) => Reply::text(200, entry.value.clone()),
+            (Form::Raw, _) => Reply::text(404, ""),
+            (Form::Renewed, None) => Reply::text(404, format!("Session id '{}' not found", self.name)),
+            (Form::SessionId, Some(Item::Session(session))) => {
+                Reply::json(&json!({"ID": session.id.to_string()}))
             }
-            (Form::Raw, Some(Item::Entry(entry))) => return Reply::text(200, entry.value.clone()),
-            (Form::List | Form::Entries | Form::Renewed, _) => {
-                return list_between("", items.iter().map(|item| self.record(item).1), "", items);
-            }
-            (Form::True, _) => true.into(),
-            (Form::Txn, _) => {
-                let results = items.iter().map(|item| Value::from_iter([self.record(item)]));
-                return list_between(r#"{"Results":"#, results, r#","Errors":null}"#, items);
-            }
-            (Form::Keys, _) => items.iter().copied().filter_map(key).collect(),
-            (Form::SessionId, Some(Item::Session(session))) => json!({"ID": session.id.to_string()}),
-            (Form::Node, Some(Item::Row(row))) => node(row, by("ID")),
-            (Form::NodeList, Some(Item::Row(row))) => node(row, self.selected(items).collect()),
-            (Form::Node | Form::NodeList, _) => Value::Null,
-            (Form::Tags, _) => self.tags(items),
-            (Form::AgentServices, _) => by("ID"),
-            (Form::AgentChecks, _) => by("CheckID"),
-            (Form::AgentService, _) => match self.selected(items).find(|service| service["ID"] == *self.name)
-            {
-                Some(service) => service,
-                None => return self.failure(&unknown("service", &self.name)),
-            },
-            _ => return list(self.selected(items)),
-        })
+            _ => ListEncoder::whole(self, items),
+        }
     }
 
     /// Returns the kind of an item in a transaction, and its document.
-    fn record(&self, item: &Item) -> (&'static str, Value) {
+    pub(super) fn record(&self, item: &Item) -> (&'static str, Value) {
         match item {
             Item::Entry(entry) => ("KV", documents::entry(entry)),
             Item::Session(session) => ("Session", documents::session(session)),
@@ -193,7 +164,7 @@ impl View {
         }
     }
 
-    fn selected(&self, items: &[&Item]) -> impl Iterator<Item = Value> {
+    pub(super) fn selected(&self, items: &[&Item]) -> impl Iterator<Item = Value> {
         let rows = items.iter().copied().filter_map(Item::row).filter(|row| {
             self.tags.iter().all(|tag| row.service.as_ref().is_some_and(|service| service.has_tag(tag)))
                 && self.node_meta.iter().all(|pair| row.node.meta.contains(pair))
@@ -237,41 +208,6 @@ impl View {
             _ => return Vec::new(),
         }]
     }
-
-    fn tags(&self, items: &[&Item]) -> Value {
-        let mut services = BTreeMap::<String, BTreeSet<String>>::new();
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        for instance in self.selected(items) {
-            let tags = instance["ServiceTags"].as_array().into_iter().flatten().map(text);
-            services.entry(text(&instance["ServiceName"])).or_default().extend(tags);
-        }
-        json!(services)
-    }
-}
-
-/// Writes a list without holding all of its documents in memory.
-fn list(documents: impl Iterator<Item = Value>) -> Reply {
-    list_between("", documents, "", &[])
-}
-
-/// The size of the `items` decides the first capacity, because a buffer that doubles would leave as much
-/// garbage as it holds.
-fn list_between(before: &str, documents: impl Iterator<Item = Value>, after: &str, items: &[&Item]) -> Reply {
-    let mut body = Vec::with_capacity(items.iter().map(|item| item.bytes()).sum::<usize>() / 2 * 3);
-    body.extend_from_slice(before.as_bytes());
-    body.push(b'[');
-    for (position, document) in documents.enumerate() {
-        body.extend((position > 0).then_some(b','));
-        serde_json::to_writer(&mut body, &document).expect("a value can be written to memory");
-    }
-    body.push(b']');
-    body.extend_from_slice(after.as_bytes());
-    Reply { status: 200, is_json: true, body: body.into(), limit: None }
-}
-
-fn key(item: &Item) -> Option<Value> {
-    let Item::Entry(entry) = item else { return None };
-    Some(String::from_utf8_lossy(&entry.key).into())
 }
 
 /// Returns a row in which every field is present. Its document tells which selectors a filter can use.

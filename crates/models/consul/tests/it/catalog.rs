@@ -2,7 +2,7 @@
 
 use super::*;
 use synod_consul::Status;
-use synod_consul::dns::{Lookup, Records, lookup, targets};
+use synod_consul::dns::{Directory, Lookup, lookup, targets};
 
 #[test]
 fn a_failed_member_loses_its_sessions_and_joins_again() {
@@ -129,7 +129,7 @@ fn dns_prefers_the_tagged_address_of_each_family() {
             "Node": "n", "Address": "10.0.0.1", "TaggedAddresses": {"lan_ipv6": "::1"}, "Service": service,
         });
         member.put("catalog/register", node);
-        let found = Records::of(&member.read(&Query::Health("web".into())).items, None, "dc1");
+        let found = Directory::new(&member.read(&Query::Health("web".into())).items, None, "dc1").records();
         assert_eq!(Vec::from_iter(found.ipv4.iter().chain(&found.ipv6).map(ToString::to_string)), expected);
     }
 }

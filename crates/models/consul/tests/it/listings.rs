@@ -2,7 +2,30 @@
 
 use super::blocking::change;
 use super::*;
+use std::collections::BTreeSet;
+use std::iter::repeat_with;
+use synod_consul::api::ListEncoder;
 use synod_consul::{ConsulView, Limits, ListReader, Listing};
+
+/// A request for each form of a list.
+const TARGETS: [&str; 16] = [
+    "kv/?recurse",
+    "kv/a?keys",
+    "kv/?keys&separator=b",
+    "session/list",
+    "catalog/nodes",
+    "catalog/node/m",
+    "catalog/node-services/n",
+    "catalog/services",
+    "catalog/service/s?tag=a",
+    "health/service/s",
+    "health/checks/t",
+    "health/state/critical",
+    "agent/members",
+    "agent/services",
+    "agent/service/x",
+    "agent/checks",
+];
 
 fn read_part(
     view: &ConsulView,
@@ -58,4 +81,51 @@ fn a_list_of_folders_neither_counts_nor_visits_their_contents() {
     assert!(
         read_part(&member.consul.view(), &query, &mut ListReader::default(), member.limits, 100).is_some()
     );
+}
+
+#[test]
+fn the_separator_has_two_spellings_and_the_empty_root_exists() {
+    let mut member = Member::new();
+    assert_eq!(member.call("GET kv/?keys", ""), (200, json!([])));
+    assert_eq!(member.call("GET kv/a?keys", "").0, 404);
+    member.put("kv/a/b", "");
+    assert_eq!(member.get("kv/?keys&seperator=/"), json!(["a/"]));
+}
+
+#[test]
+fn a_list_has_the_same_response_and_index_if_its_parts_are_encoded_or_dropped() {
+    let mut member = Member::new();
+    let mut random = 1;
+    let mut bodies = BTreeSet::new();
+    for _ in 0..100 {
+        (0..3).for_each(|_| change(&mut member, &mut random, false));
+        for target in TARGETS {
+            let Ok(Action::Read(read, view)) = member.action(&format!("GET {target}"), Bytes::new()) else {
+                panic!("{target} is a read");
+            };
+            let state = member.consul.view();
+            let whole = member.read(&read.query);
+
+            let mut reader = ListReader::default();
+            let mut encoder = ListEncoder::default();
+            let mut body = Vec::new();
+            let last = loop {
+                match read_part(&state, &read.query, &mut reader, member.limits, 1) {
+                    Some(last) => break last,
+                    None => body.extend(encoder.push(&view, &reader.take_items())),
+                }
+            };
+            body.extend(encoder.push(&view, &last.items));
+            let end = encoder.finish(&view);
+            body.extend(&end.body);
+            assert_eq!(Reply { body: body.clone().into(), ..end }, view.reply(&Ok(whole.items)), "{target}");
+            bodies.insert(body);
+
+            let mut reader = ListReader::default();
+            reader.keep_only_index();
+            let mut parts = repeat_with(|| read_part(&state, &read.query, &mut reader, member.limits, 1));
+            assert_eq!(parts.find_map(|part| part), Some(Answer { items: Vec::new(), ..whole }), "{target}");
+        }
+    }
+    assert!(bodies.len() > 100);
 }

@@ -4,6 +4,7 @@ mod agents;
 mod blocking;
 mod bounds;
 mod catalog;
+mod directories;
 mod fleet;
 mod keys;
 mod listings;

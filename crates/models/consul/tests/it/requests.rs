@@ -10,6 +10,13 @@ fn bad_requests_get_a_status_and_a_reason() {
         ("POST kv/k", "", 405, "method POST not allowed"),
         ("GET kv/k?wait=5", "", 400, "Invalid wait time"),
         ("GET kv/k?dc=x", "", 500, "No path to datacenter"),
+        ("PUT kv/k?datacenter=x", "", 500, "No path to datacenter"),
+        ("PUT txn", r#"[{"Node": {"Verb": "set", "Node": {"Datacenter": "x"}}}]"#, 500, "No path to"),
+        ("GET health/service/s?sg=x", "", 400, "Synod does not support federation"),
+        ("PUT agent/force-leave/n?wan", "", 400, "Synod does not support federation"),
+        ("GET agent/members?segment=x", "", 400, "Synod does not support network segments"),
+        ("PUT catalog/deregister", r#"{"Node": "m", "PeerName": "x"}"#, 400, "Synod does not"),
+        ("PUT session/create", r#"{"ServiceChecks": [{"Namespace": "x"}]}"#, 400, "Synod does not"),
         ("GET kv/k?ns=x", "", 400, "Synod does not support namespaces"),
         ("GET kv/k?filter=Key==k", "", 400, "This endpoint has no filters"),
         ("PUT kv/k?acquire=x", "", 500, "invalid session"),
@@ -45,6 +52,7 @@ fn a_field_that_would_change_an_answer_is_refused_unless_it_is_empty() {
         (json!({"Ports": [{"Name": "http", "Port": 80, "Default": true}]}), 400),
         (json!({"SocketPath": "/run/web"}), 400),
         (json!({"Locality": {"Region": "a"}}), 400),
+        (json!({"AI": {"Role": "mcp-server"}}), 400),
         (json!({"Ports": [], "SocketPath": "", "Locality": null}), 200),
         (check("FailuresBeforeWarning", json!(1)), 400),
         (check("FailuresBeforeWarning", json!(3)), 200),
@@ -55,6 +63,25 @@ fn a_field_that_would_change_an_answer_is_refused_unless_it_is_empty() {
     ] {
         body["Name"] = "web".into();
         assert_eq!(Member::new().call("PUT agent/service/register", body.clone()).0, expected, "{body}");
+    }
+}
+
+#[test]
+fn a_check_in_the_catalog_is_refused_with_a_field_that_it_would_lose() {
+    let unset = json!({"Interval": "0s", "Timeout": "0s", "Header": null, "TLSSkipVerify": false});
+    for (mut check, expected) in [
+        (json!({"Type": "session"}), 400),
+        (json!({"Definition": {"SessionName": "leader"}}), 400),
+        (json!({"Definition": {"DeregisterCriticalServiceAfter": "1m"}}), 400),
+        (json!({"Interval": "10s"}), 400),
+        (json!({"Type": "", "ExposedPort": 0, "Definition": unset}), 200),
+    ] {
+        check["Name"] = "up".into();
+        check["Node"] = "m".into();
+        let registration = json!({"Node": "m", "SkipNodeUpdate": true, "Check": check});
+        assert_eq!(Member::new().call("PUT catalog/register", registration).0, expected, "{check}");
+        let set = json!([{"Check": {"Verb": "set", "Check": check}}]);
+        assert_eq!(Member::new().call("PUT txn", set).0, expected, "{check}");
     }
 }
 

@@ -76,6 +76,10 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
         config.consul = consul_config(id, election);
         config.consul.address = index.to_string();
         config.consul.part_records = config.etcd.part_entries as u64 / 2;
+        // With the smallest parts, all lists of more than two records are streamed.
+        if config.consul.part_records == 1 {
+            config.consul.list_bytes_max = 100;
+        }
     }
     if script.apis.contains(&Api::Adversary) {
         // As in a server with this budget.

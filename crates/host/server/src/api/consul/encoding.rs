@@ -2,8 +2,9 @@
 //! They count as unread meanwhile, because the member could otherwise read them faster than they are encoded.
 
 use crate::net::{Account, JSON_COPIES, convert_elsewhere};
+use bytes::Bytes;
 use std::sync::Arc;
-use synod_consul::api::{Reply, View, is_large};
+use synod_consul::api::{ListEncoder, Reply, View, is_large};
 use synod_consul::{Item, Response};
 use synod_service::member::Limit;
 use synod_service::member::consul::SharedAnswer;
@@ -45,6 +46,21 @@ pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>, memory:
         reply
     };
     run(is_large, bytes, memory, encode).await
+}
+
+/// Encodes a part of a list. Its call holds the memory for that.
+pub(super) async fn encode_part(
+    view: View,
+    mut encoder: ListEncoder,
+    part: Arc<SharedAnswer>,
+) -> (Bytes, View, ListEncoder) {
+    let is_large = part.is_large;
+    let bytes = part.bytes;
+    let encode = move || {
+        let text = encoder.push(&view, part.result.as_deref().unwrap_or_default());
+        (text.into(), view, encoder)
+    };
+    if is_large { convert_elsewhere(bytes, encode).await } else { encode() }
 }
 
 async fn run(

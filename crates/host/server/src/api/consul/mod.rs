@@ -3,6 +3,7 @@
 pub(crate) mod datagrams;
 pub(crate) mod dns;
 mod encoding;
+mod lists;
 mod requests;
 
-pub(crate) use requests::{answer, authorization, redirect, reply_of, response};
+pub(crate) use requests::{answer, authorization, check_namespace, redirect, reply_of, response};

@@ -2,6 +2,7 @@
 
 use super::dns;
 use super::encoding::{render, render_shared};
+use super::lists::{self, Begun};
 use crate::config::Config;
 use crate::handle::{Call, Handle};
 use crate::net::grpc::SEQUENCER;
@@ -76,6 +77,7 @@ async fn submit(
         let why = "Consul's API cannot depend on a sequencer: use check-session in a transaction";
         return Err(Reply::text(400, why));
     }
+    check_namespace(&head.headers)?;
 
     // The model refuses the session id 0.
     let random = || synod_runtime::keys::random().map_or(0, u128::from_be_bytes);
@@ -139,7 +141,9 @@ async fn submit(
 
 impl Submitted {
     async fn finish(self, caller: &Caller) -> http::Response<Content> {
-        let result = match self.call.next().await {
+        let output = self.call.next().await;
+        let has_parts = matches!(output, Output::Part(_));
+        let result = match output {
             Output::Part(result) | Output::End(Ok(result)) => result.into_consul(),
             Output::End(Err(rejection)) if self.is_publication => {
                 return response(rejections::translate_for_publication(rejection));
@@ -149,6 +153,17 @@ impl Submitted {
             }
         };
         response(match (result, self.rendering) {
+            (Response::Read(first, freshness, readable), Rendering::View(view)) if has_parts => {
+                let list = lists::begin(self.call, view, first, readable, &caller.connection.memory);
+                let response = match Box::pin(list).await {
+                    Ok(Begun::Whole(reply)) => response(reply),
+                    Ok(Begun::Stream(body)) => {
+                        response(Reply { is_json: true, ..Reply::text(200, "") }).map(|_| body)
+                    }
+                    Err(rejection) => return response(translate(&self.site, rejection, false)),
+                };
+                return with_freshness(response, freshness);
+            }
             (Response::Read(result, freshness, readable), Rendering::View(view)) => {
                 let reply = render_shared(view.limited_to(readable), result, &caller.connection.memory).await;
                 return with_freshness(response(reply), freshness);
@@ -251,6 +266,12 @@ pub(crate) fn redirect(request: &http::Request<Body>) -> Option<http::Response<C
     let mut response = http1::text(status, "A slash is missing or doubled");
     response.headers_mut().insert(LOCATION, HeaderValue::from_bytes(&target).ok()?);
     Some(response)
+}
+
+/// Refuses another namespace or partition in the headers.
+pub(crate) fn check_namespace(headers: &HeaderMap) -> Result<(), Reply> {
+    let names = ["x-consul-namespace", "x-consul-partition"].into_iter().filter_map(|name| headers.get(name));
+    names.map(HeaderValue::as_bytes).try_for_each(synod_consul::api::check_namespace)
 }
 
 /// Returns the client's credentials as the value of the header `Authorization`, or an empty text.

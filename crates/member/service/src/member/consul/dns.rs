@@ -1,22 +1,28 @@
 //! DNS lookups, and a cache of the records of large services.
 //!
 //! Answers have a TTL of 0, so clients repeat their queries. A cached entry is current for as long as its
-//! service has the same index, which every change raises.
+//! service has the same index, which every change raises. After a change, only the instances that it concerns
+//! are read again.
 
 use super::reads::LocalRead;
-use super::{Response, fetch_state, respond};
+use super::{Config, Response, fetch_state, respond};
 use crate::member::{self, Call, CatchUp, Check, Context, Policy, Rejection};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use synod_auth::{Access, Route};
-use synod_consul::dns::{ROUTE, Records};
-use synod_consul::{Index, Query};
+use synod_consul::dns::{Directory, ROUTE, Records};
+use synod_consul::{Index, Limits, Query};
 
 /// Number of instances from which a service is cached.
 const INSTANCES_MIN: usize = 16;
-/// Maximum size of the cache, in bytes, unless it has only one entry. At that size it is emptied.
-const CACHE_BYTES_MAX: usize = 4 << 20;
+/// Ratio of the largest list to the maximum size of the cache. At that size it is emptied.
+const CACHE_DIVISOR: u64 = 2;
+/// Maximum number of instances and checks that a query reads to update an entry. With more, the reader
+/// threads read the whole service.
+const UPDATED_RECORDS_MAX: u64 = 512;
+/// Maximum size of these records, in bytes.
+const UPDATED_BYTES_MAX: u64 = 2 << 20;
 /// Size of an entry without its records, in bytes. A name in DNS has at most 255.
 const ENTRY_BYTES: usize = 512;
 
@@ -25,8 +31,16 @@ type Name = (String, Option<String>);
 
 #[derive(Default)]
 pub(super) struct Cache {
-    entries: BTreeMap<Name, (Index, Arc<Records>)>,
+    entries: BTreeMap<Name, Entry>,
     bytes: usize,
+}
+
+struct Entry {
+    directory: Directory,
+    /// Index of the service.
+    index: Index,
+    /// An index of the state at which the entry was current.
+    current_at: Index,
 }
 
 pub(super) struct Lookup {
@@ -43,6 +57,29 @@ impl Lookup {
     fn name(&self) -> Option<Name> {
         let Query::Health(service) = &self.query else { return None };
         Some((service.clone(), self.tag.clone()))
+    }
+
+    /// Returns the current records from the cache, or `None` if the whole service must be read.
+    fn cached(&self, cx: &mut Context<'_>, name: &Name) -> Poll<Result<Option<Arc<Records>>, Rejection>> {
+        let Some(&Entry { index: old, current_at, .. }) = cx.services.consul.names.entries.get(name) else {
+            return Poll::Ready(Ok(None));
+        };
+        let limits =
+            Limits { records_max: UPDATED_RECORDS_MAX, bytes_max: UPDATED_BYTES_MAX, ..Limits::default() };
+        let (index, changes) = ready!(fetch_state(cx, |consul| {
+            Ok(match consul.catalog_index(&self.query)? {
+                index if index == old => (index, Some(Vec::new())),
+                index => (index, consul.changed_instances(&name.0, current_at, limits)?),
+            })
+        }))?;
+
+        let entry = cx.services.consul.names.remove(name);
+        let Some((mut entry, changes)) = entry.zip(changes) else { return Poll::Ready(Ok(None)) };
+        entry.directory.update(changes);
+        let records = entry.directory.records();
+        let entry = Entry { index, current_at: cx.state().consul().index(), ..entry };
+        cx.services.consul.names.insert(name.clone(), entry, &cx.config.consul);
+        Poll::Ready(Ok(Some(records)))
     }
 }
 
@@ -63,9 +100,8 @@ impl Call for Lookup {
         }
 
         let name = self.name();
-        let cached = name.as_ref().and_then(|name| cx.services.consul.names.entries.get(name)).cloned();
-        if let Some((index, records)) = cached
-            && ready!(fetch_state(cx, |consul| consul.catalog_index(&self.query)))? == index
+        if let Some(name) = &name
+            && let Some(records) = ready!(self.cached(cx, name))?
         {
             return respond(Response::Records(Ok(records)));
         }
@@ -75,9 +111,10 @@ impl Call for Lookup {
             Ok(items) => items,
             Err(refusal) => return respond(Response::Records(Err(refusal.clone()))),
         };
-        let records = Arc::new(Records::of(items, self.tag.as_deref(), &config.datacenter));
+        let directory = Directory::new(items, self.tag.as_deref(), &config.datacenter);
+        let records = directory.records();
         if let Some((name, index)) = name.zip(answer.index).filter(|_| items.len() >= INSTANCES_MIN) {
-            cx.services.consul.names.insert(name, index, Arc::clone(&records));
+            cx.services.consul.names.insert(name, Entry { directory, index, current_at: index }, config);
         }
         respond(Response::Records(Ok(records)))
     }
@@ -89,15 +126,19 @@ impl Call for Lookup {
 }
 
 impl Cache {
-    fn insert(&mut self, name: Name, index: Index, records: Arc<Records>) {
-        if let Some((_, old)) = self.entries.remove(&name) {
-            self.bytes -= ENTRY_BYTES + old.bytes();
-        }
-        let bytes = ENTRY_BYTES + records.bytes();
-        if self.bytes + bytes > CACHE_BYTES_MAX {
+    fn insert(&mut self, name: Name, entry: Entry, config: &Config) {
+        self.remove(&name);
+        let bytes = ENTRY_BYTES + entry.directory.bytes();
+        if (self.bytes + bytes) as u64 > config.list_bytes_max / CACHE_DIVISOR {
             *self = Cache::default();
         }
         self.bytes += bytes;
-        self.entries.insert(name, (index, records));
+        self.entries.insert(name, entry);
+    }
+
+    fn remove(&mut self, name: &Name) -> Option<Entry> {
+        let entry = self.entries.remove(name)?;
+        self.bytes -= ENTRY_BYTES + entry.directory.bytes();
+        Some(entry)
     }
 }

@@ -5,6 +5,9 @@
 //! call may use an answer that is *current*, because nothing in it has changed, or one that began after the
 //! call's barrier. It may block only on a current one. The records are freed once all calls that wanted them
 //! have had them.
+//!
+//! Of a list that is too large to hold, they read only the index together. Each then [streams](super::stream)
+//! the records.
 
 use super::{SharedAnswer, read_state};
 use crate::member::reads::Reader;
@@ -67,6 +70,7 @@ struct Reading {
 pub(super) struct Parts {
     view: ConsulView,
     reader: ListReader,
+    is_too_large: bool,
     progress: Result<Progress, ModelError>,
 }
 
@@ -183,7 +187,7 @@ impl List {
         let consul = cx.state().consul();
         let version =
             Version { index: consul.index(), index_floor: consul.index_floor(), changes: self.changes };
-        let limits = cx.config.consul.list_limits();
+        let limits = cx.config.consul.part_limits();
         let records = cx.config.consul.part_records / FIRST_PART_DIVISOR;
         let mut reader = ListReader::default();
         let first =
@@ -200,8 +204,8 @@ impl List {
         // No call holds the memory of a first part yet, so thousands of them must not wait with one.
         let bytes = reader.bytes();
         ready!(cx.hold(bytes));
-        let parts =
-            Parts { view: cx.state().consul().view(), reader, progress: Ok(Progress::Unfinished(bytes)) };
+        let view = cx.state().consul().view();
+        let parts = Parts { view, reader, is_too_large: false, progress: Ok(Progress::Unfinished(bytes)) };
         let parts = Arc::new(Mutex::new(parts));
         self.reading = Some(Reading { version, parts, bytes, expires: cx.now + VIEW_TIMEOUT });
         Poll::Ready(Ok(()))
@@ -224,11 +228,12 @@ impl List {
         let ((), (parts, progress)) = ready!(reader.read(cx, |cx| {
             let parts = Arc::clone(&reading.parts);
             let listing = listing.clone();
-            let limits = cx.config.consul.list_limits();
+            let limits = cx.config.consul.part_limits();
+            let bytes_max = cx.config.consul.list_bytes_max;
             let records = cx.config.consul.part_records;
             move |(): &mut ()| {
                 let mut locked = parts.lock().unwrap_or_else(PoisonError::into_inner);
-                (Arc::downgrade(&parts), locked.read_next(&listing, limits, records))
+                (Arc::downgrade(&parts), locked.read_next(&listing, limits, records, bytes_max))
             }
         }));
         // The list may have begun again meanwhile.
@@ -267,14 +272,27 @@ impl List {
 
 impl Parts {
     /// Reads the next part, unless another call has read the last one.
-    fn read_next(&mut self, listing: &Listing, limits: Limits, records: u64) -> Result<Progress, ModelError> {
-        if let Ok(Progress::Unfinished(_)) = self.progress {
-            self.progress =
-                self.view.read_part(listing, &mut self.reader, limits, records).map(|result| match result {
-                    Some(result) => Progress::Finished(SharedAnswer::new(result)),
-                    None => Progress::Unfinished(self.reader.bytes()),
-                });
+    fn read_next(
+        &mut self,
+        listing: &Listing,
+        limits: Limits,
+        records: u64,
+        bytes_max: u64,
+    ) -> Result<Progress, ModelError> {
+        let Ok(Progress::Unfinished(_)) = self.progress else { return self.progress.clone() };
+        if self.reader.bytes() as u64 > bytes_max {
+            self.is_too_large = true;
+            self.reader.keep_only_index();
         }
+
+        let part = self.view.read_part(listing, &mut self.reader, limits, records);
+        self.progress = part.map(|result| match result {
+            Some(Ok(answer)) if self.is_too_large => {
+                Progress::Finished(SharedAnswer::too_large(answer.index))
+            }
+            Some(result) => Progress::Finished(SharedAnswer::new(result)),
+            None => Progress::Unfinished(self.reader.bytes()),
+        });
         self.progress.clone()
     }
 }

@@ -9,6 +9,7 @@ mod lists;
 mod reads;
 pub mod rejections;
 mod retry;
+mod stream;
 pub(super) mod tickets;
 mod writes;
 
@@ -26,7 +27,9 @@ use synod_auth::Route;
 use synod_consul::agent::{Acknowledgement, Token};
 use synod_consul::api::{Cluster, Operation, Readable, is_large};
 use synod_consul::dns::Records;
-use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Permissions, Query, Refusal, Waiters};
+use synod_consul::{
+    Agent, Answer, Changes, Index, Item, Limit, Limits, Permissions, Query, Refusal, Waiters,
+};
 use synod_protocols::Time;
 use synod_replica::model::ModelError;
 
@@ -48,8 +51,8 @@ pub struct Config {
     pub dns_user: Option<String>,
     /// Limits of commands and queries.
     pub limits: Limits,
-    /// Maximum size of the records in a list, in bytes. It replaces the limits above, because a list is read
-    /// in parts.
+    /// Maximum size of the records in a list that is held whole, in bytes. A larger one is sent in parts. The
+    /// limits above do not apply to lists.
     pub list_bytes_max: u64,
     /// Maximum memory for the deletion of trees, in bytes. It applies where it permits more than the limits
     /// above.
@@ -82,8 +85,9 @@ impl Default for Config {
 }
 
 impl Config {
-    fn list_limits(&self) -> Limits {
-        Limits { records_max: u64::MAX, bytes_max: self.list_bytes_max, ..self.limits }
+    /// Returns the limits for the parts of a list, whose size follows from [`Config::part_records`].
+    fn part_limits(&self) -> Limits {
+        Limits { records_max: u64::MAX, bytes_max: u64::MAX, ..self.limits }
     }
 
     fn deletion_limits(&self) -> Limits {
@@ -98,8 +102,8 @@ impl Config {
 /// A request of a client of Consul.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// A request to the HTTP API. A large result of a read is an [`Output::Part`](super::Output::Part), and
-    /// counts as the call's memory until the front end has encoded it.
+    /// A request to the HTTP API. A list beyond [`Config::list_bytes_max`] has several responses, each a
+    /// [`Response::Read`] with its next records. All but the last are an [`Output::Part`](super::Output::Part).
     Http {
         /// The [route](synod_consul::api::Endpoint::route) of its endpoint.
         route: Route,
@@ -153,17 +157,30 @@ pub struct SharedAnswer {
     pub is_large: bool,
     /// A place for the front end's encodings, so that these calls share them too.
     pub encodings: OnceLock<Box<dyn Any + Send + Sync>>,
-    /// `None` after a refusal.
+    /// `None` after a refusal, unless the list is only too large to hold.
     index: Option<Index>,
 }
 
 impl SharedAnswer {
     fn new(result: Result<Answer, Refusal>) -> Arc<SharedAnswer> {
         let index = result.as_ref().ok().map(|answer| answer.index);
-        let result = result.map(|answer| answer.items);
+        SharedAnswer::of(result.map(|answer| answer.items), index)
+    }
+
+    /// Returns the answer for a list that is too large to hold. Its index serves blocking queries.
+    fn too_large(index: Index) -> Arc<SharedAnswer> {
+        SharedAnswer::of(Err(Refusal::TooMuch(Limit::ResultSize)), Some(index))
+    }
+
+    fn of(result: synod_consul::Response, index: Option<Index>) -> Arc<SharedAnswer> {
         let bytes = result.iter().flatten().map(Item::bytes).sum();
         let is_large = result.as_deref().is_ok_and(is_large);
         Arc::new(SharedAnswer { result, bytes, is_large, encodings: OnceLock::new(), index })
+    }
+
+    /// Returns the index of a list that is too large to hold, and `None` for any other answer.
+    fn index_if_too_large(&self) -> Option<Index> {
+        self.index.filter(|_| self.result.is_err())
     }
 }
 

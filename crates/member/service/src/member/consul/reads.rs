@@ -5,6 +5,7 @@
 
 use super::lists::{self, Wanted};
 use super::retry::Retry;
+use super::stream::ListStream;
 use super::{Freshness, Holder, Response, SharedAnswer, read_state, respond};
 use crate::member::sharing::{STREAM_PART_BYTES, has_room};
 use crate::member::{self, Call, Client, Context, Policy, Rejection};
@@ -32,6 +33,7 @@ enum Stage {
     CatchingUp(Retry),
     Reading,
     Blocked(WaiterId),
+    Streaming(Box<ListStream>),
 }
 
 impl ReadCall {
@@ -101,6 +103,14 @@ impl Call for ReadCall {
                         Some(waiter) => Stage::Blocked(waiter),
                         None => return respond(Response::TooManyQueries),
                     },
+                    Some(answer)
+                        if let Some(index) = answer.index_if_too_large()
+                            && let Some(listing) = &self.local.listing =>
+                    {
+                        self.local.leave(cx);
+                        cx.release();
+                        Stage::Streaming(Box::new(ListStream::new(listing.clone(), index)))
+                    }
                     Some(answer) => {
                         if cx.task.held > 0 {
                             cx.reserve(cx.task.held);
@@ -116,6 +126,17 @@ impl Call for ReadCall {
                     self.is_last = cx.now >= deadline;
                     let needs_barrier = self.is_last || cx.services.consul.leader_lost_at.is_some();
                     if needs_barrier { Stage::CatchingUp(Retry::default()) } else { Stage::Reading }
+                }
+                Stage::Streaming(stream) => {
+                    let part = ready!(stream.poll(cx))?;
+                    let answer = SharedAnswer::new(part.answer);
+                    cx.reserve(answer.bytes);
+                    let response = response(cx, &self.read.query, answer);
+                    if part.is_last {
+                        return respond(response);
+                    }
+                    cx.send(member::Response::Consul(response));
+                    continue;
                 }
             };
         }

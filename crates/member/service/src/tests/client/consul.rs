@@ -1,10 +1,10 @@
 //! Consul's API and DNS. Requests are named like `GET /v1/kv/a`.
 
-use super::Client;
+use super::{Call, Client};
 use crate::member::consul::{Request, Response};
-use crate::member::{self, Policy, Rejection};
+use crate::member::{self, Output, Policy, Rejection};
 use bytes::Bytes;
-use synod_consul::api::{self, ENDPOINTS, Endpoint, Rendering, Reply, Site, relayed};
+use synod_consul::api::{self, ENDPOINTS, Endpoint, ListEncoder, Rendering, Reply, Site, View, relayed};
 use synod_consul::{Agent, Query, Role};
 use synod_protocols::NodeId;
 
@@ -37,7 +37,11 @@ impl Client {
         };
         let call =
             self.open(member::Request::Consul(Request::Http { route, target: rest.into(), operation }));
-        Box::new(move || call.response().map(|response| render(response, rendering)))
+        Box::new(move || match (call.next(), rendering) {
+            (first @ Output::Part(_), Rendering::View(view)) => join(&call, first, view),
+            (Output::Part(part), _) => panic!("only lists have parts: {part:?}"),
+            (Output::End(result), rendering) => result.map(|response| render(response, rendering)),
+        })
     }
 
     /// Looks up a name of the catalog, as DNS does.
@@ -54,6 +58,26 @@ pub(crate) fn site() -> Site {
     let role = Role::Member { id: NodeId(1), port: 1 };
     let agent = Agent { node: "n1".into(), address: "::1".into(), ttl_ms: 10_000, role };
     Site { agent, datacenter: "dc1".into(), limits: Default::default() }
+}
+
+/// Reads a list that the member sends in parts.
+fn join(call: &Call, mut output: Output, mut view: View) -> Answer {
+    let mut encoder = ListEncoder::default();
+    let mut body = Vec::new();
+    loop {
+        let (response, is_last) = match output {
+            Output::Part(part) => (part, false),
+            Output::End(last) => (last?, true),
+        };
+        let Response::Read(part, _, readable) = response.into_consul() else { panic!("not a list") };
+        view = view.limited_to(readable);
+        body.extend(encoder.push(&view, part.result.as_ref().expect("no part is refused")));
+        if is_last {
+            let end = encoder.finish(&view);
+            return Ok(Reply { body: [&body[..], &end.body].concat().into(), ..end });
+        }
+        output = call.next();
+    }
 }
 
 fn render(response: member::Response, rendering: Rendering) -> Reply {

@@ -44,6 +44,7 @@ situations! {
         WOKEN_BY_SNAPSHOT = "blocking query woken by a snapshot",
         BLOCKED_BEHIND = "blocking query at a member behind its index",
         INDEX_RAISED = "index of an unchanged result raised",
+        LIST_STREAMED = "list sent in parts",
         AGENT_MOVED = "agent moved to another member",
         AGENT_REFUSED = "agent refused because its node name is taken",
         MEMBER_LEARNED = "agent uses a member that it has learned of",

@@ -2,11 +2,14 @@
 //!
 //! 1. Every change of a result raises its index, and no index decreases.
 //! 2. A member reads the reference's result for a state that it has had during the query. Unless the query
-//!    allows stale results, that includes all entries that were committed when it began.
+//!    allows stale results, that includes all entries that were committed when it began. A list in
+//!    parts may begin with the index of an earlier state, but never with that of a later one.
 //! 3. After a member's turn, no query is still blocked whose result has changed there.
 
 use super::request;
-use super::{BLOCKED_BEHIND, Cluster, INDEX_RAISED, WOKEN, WOKEN_BY_DELETION, WOKEN_BY_SNAPSHOT, read};
+use super::{
+    BLOCKED_BEHIND, Cluster, INDEX_RAISED, LIST_STREAMED, WOKEN, WOKEN_BY_DELETION, WOKEN_BY_SNAPSHOT, read,
+};
 use crate::cluster::{Output, root};
 use std::time::Duration;
 use synod_consul::api::{Blocking, Operation, Read};
@@ -38,6 +41,8 @@ struct OpenQuery {
     fresh: Index,
     /// Virtual time at which it was first seen to be blocked.
     blocked_at: Option<u64>,
+    /// The first index and the records so far, if the result comes in parts.
+    parts: Option<Answer>,
 }
 
 impl Watcher {
@@ -120,7 +125,7 @@ impl Queries {
         let applied = cluster.node(member).trusted().map_or(Index::ZERO, |replica| replica.applied());
         let call = cluster.call(member, root(), request(Operation::Read(read)));
         let fresh = if is_stale { applied } else { Index(cluster.committed()) };
-        watcher.open = Some(OpenQuery { call, member, fresh, blocked_at: None });
+        watcher.open = Some(OpenQuery { call, member, fresh, blocked_at: None, parts: None });
     }
 
     pub(super) fn check_blocked(&mut self, cluster: &mut Cluster<'_>, member: u8) {
@@ -146,20 +151,28 @@ impl Queries {
     }
 
     pub(super) fn on_output(&mut self, cluster: &mut Cluster<'_>, member: u8, call: TaskId, output: Output) {
+        if let Output::Part(Response::Consul(consul::Response::Read(part, freshness, _))) = &output {
+            let open = self.watchers.iter_mut().filter_map(|it| it.open.as_mut()).find(|it| it.call == call);
+            let items = part.result.iter().flatten().cloned();
+            let first = Answer { index: freshness.index, items: Vec::new() };
+            return open.map_or((), |open| open.parts.get_or_insert(first).items.extend(items));
+        }
         let Some((open, watcher)) =
             self.watchers.iter_mut().find_map(|it| Some((it.open.take_if(|open| open.call == call)?, it)))
         else {
             return;
         };
-        let (Output::Part(response) | Output::End(Ok(response))) = output else { return };
+        let Output::End(Ok(response)) = output else { return };
         let Response::Consul(consul::Response::Read(shared, freshness, _)) = response else { return };
         let Ok(items) = shared.result.clone() else { return };
-        let answer = Answer { index: freshness.index, items };
+        let is_streamed = open.parts.is_some();
+        let first = open.parts.unwrap_or(Answer { index: freshness.index, items: Vec::new() });
+        let answer = Answer { index: freshness.index, items: [first.items, items].concat() };
         let applied = cluster.node(member).replica().expect("it has responded").applied();
         let during =
             &watcher.answers[watcher.position(open.fresh)..=watcher.position(applied.max(open.fresh))];
         let expected = &during[during.len() - 1].1;
-        if during.iter().all(|(_, expected)| answer != *expected) {
+        if first.index > answer.index || during.iter().all(|(_, expected)| answer != *expected) {
             cluster.violation(
                 PROMISE,
                 format!("n{} answers {:?} with {answer:?}, not {expected:?}", member + 1, watcher.query),
@@ -176,7 +189,10 @@ impl Queries {
                 cluster.run.reach(WOKEN_BY_DELETION);
             }
         }
-        watcher.seen = answer;
+        if is_streamed {
+            cluster.run.reach(LIST_STREAMED);
+        }
+        watcher.seen = Answer { index: first.index, ..answer };
     }
 
     /// Checks that clients of the lost history get every result that differs after a restore with a bump.

@@ -1,9 +1,12 @@
 //! Names in the domain `consul`, and their addresses. The host encodes the messages.
 
+mod directory;
+
+pub use directory::Directory;
+
 use crate::command::{Item, Query};
 use crate::records::{Row, Status};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::collections::BTreeSet;
 use synod_auth::{Access, Route, Scope};
 
 /// The permission for names in the catalog.
@@ -28,7 +31,7 @@ pub enum Lookup {
 }
 
 /// The data of a name, without duplicates. An answer takes a sample, so a large service costs no more.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records {
     /// The instances or the node, for SRV and CNAME.
     pub targets: Vec<Target>,
@@ -59,31 +62,11 @@ pub struct Srv {
 }
 
 impl Records {
-    /// Returns the records of the same results as [`targets`].
-    pub fn of(items: &[Item], tag: Option<&str>, datacenter: &str) -> Records {
-        let addresses = |tagged, is_wanted: fn(&IpAddr) -> bool| {
-            let candidates = |row| tagged_host(row, tagged).into_iter().chain([host(row)]);
-            let address = |row| candidates(row).filter_map(|host| host.parse().ok()).find(is_wanted);
-            distinct(selected(items, tag).filter_map(address))
-        };
-        Records {
-            targets: distinct(targets(items, tag, datacenter)),
-            ipv4: addresses("lan_ipv4", IpAddr::is_ipv4),
-            ipv6: addresses("lan_ipv6", IpAddr::is_ipv6),
-        }
-    }
-
     /// Returns the records of a [`Lookup::Address`].
     pub fn of_address(address: IpAddr) -> Records {
         let (ipv4, ipv6) = [address].into_iter().partition(IpAddr::is_ipv4);
         let target = Target { name: String::new(), address: Some(address), service: None };
         Records { targets: vec![target], ipv4, ipv6 }
-    }
-
-    /// Returns the approximate size, in bytes.
-    pub fn bytes(&self) -> usize {
-        let targets: usize = self.targets.iter().map(|target| size_of::<Target>() + target.name.len()).sum();
-        targets + (self.ipv4.len() + self.ipv6.len()) * size_of::<IpAddr>()
     }
 }
 
@@ -113,17 +96,19 @@ pub fn lookup(labels: &[&str], datacenter: &str) -> Lookup {
 
 /// Returns the results of a query that are not critical, and have the tag.
 pub fn targets(items: &[Item], tag: Option<&str>, datacenter: &str) -> Vec<Target> {
-    selected(items, tag).map(|row| target(row, datacenter)).collect()
+    let rows = items.iter().filter_map(Item::row).filter(|row| is_selected(row, tag));
+    rows.map(|row| target(row, datacenter)).collect()
 }
 
-fn selected<'a>(items: &'a [Item], tag: Option<&str>) -> impl Iterator<Item = &'a Row> {
-    let has_tag =
-        move |row: &Row| tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
-    items.iter().filter_map(Item::row).filter(move |row| row.status() != Status::Critical && has_tag(row))
+fn is_selected(row: &Row, tag: Option<&str>) -> bool {
+    let has_tag = tag.is_none_or(|tag| row.service.as_ref().is_some_and(|own| own.has_tag(tag)));
+    has_tag && row.status() != Status::Critical
 }
 
-fn distinct<T: Ord>(all: impl IntoIterator<Item = T>) -> Vec<T> {
-    BTreeSet::from_iter(all).into_iter().collect()
+/// Returns the address of one family. That with the tag takes precedence.
+fn address(row: &Row, tag: &str, is_wanted: fn(&IpAddr) -> bool) -> Option<IpAddr> {
+    let candidates = tagged_host(row, tag).into_iter().chain([host(row)]);
+    candidates.filter_map(|host| host.parse().ok()).find(is_wanted)
 }
 
 fn host(row: &Row) -> &str {
