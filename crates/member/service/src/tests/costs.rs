@@ -8,6 +8,7 @@
 //! the same paths, but takes longer.
 
 mod accounts;
+mod unfinished;
 mod weak;
 
 use super::client::Client;
@@ -15,22 +16,29 @@ use super::client::etcd::{put, range, txn, watcher};
 use super::cluster::Cluster;
 use super::host::Host;
 use crate::KEY_PREFIXES;
+use crate::member::Config;
+use crate::member::consul::Response;
+use core::net::Ipv4Addr;
 use serde_json::{Value, json};
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_consul::Query;
 use synod_engine::simulated::{SimFiles, SimScheduler};
 use synod_engine::{FileMap, StateOptions};
 use synod_etcd::proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
 use synod_etcd::proto::etcdserverpb::{self as pb, request_op};
+use synod_etcd::proto::v3lockpb::LockRequest;
 use synod_protocols::Rng;
 use synod_replica::map::AnyMap;
-use synod_zookeeper::protocol::{ANY_VERSION, Create, CreateForm, Request};
+use synod_zookeeper::protocol::{ANY_VERSION, Acl, Create, CreateForm, Id, Request};
 
 /// Name of the variable that selects the cases whose "model, dimension" contains its value.
 pub(super) const FILTER: &str = "SYNOD_COSTS";
 /// Size of a dimension in the small state. In the large one it is a hundred times as much.
 const FEW: usize = 20;
+/// Divisor of the size of a dimension whose limit is a few hundred, such as the number of keyspaces.
+const BOUNDED_DIVISOR: usize = 10;
 /// Counts that are too small to compare, such as the entries of one block.
 const SLACK: Cost = Cost { pairs: 50, allocations: 200 };
 
@@ -148,9 +156,14 @@ fn on_engine(options: StateOptions) -> Client {
     let files = Arc::new(SimFiles::default());
     let scheduler = Arc::new(SimScheduler::new(Rng::new(1), Duration::ZERO));
     let map = FileMap::open(files.clone(), scheduler, KEY_PREFIXES, options, 1).expect("the files are empty");
-    let mut host = Host::on(Cluster::on("raft", vec![AnyMap::new(map)]), |_| {});
+    let mut host = Host::on(Cluster::on("raft", vec![AnyMap::new(map)]), allow_many_keyspaces);
     host.files = files;
     Client::of(host)
+}
+
+fn allow_many_keyspaces(config: &mut Config) {
+    config.http.keyspaces_max = synod_keyspaces::KEYSPACES_MAX;
+    config.http.participants_max = synod_keyspaces::KEYSPACES_MAX;
 }
 
 /// Returns `None` if the state is in memory.
@@ -304,6 +317,10 @@ const ETCD: Model = Model {
                 stream
             })))
         }),
+        ("waiters for locks", |client, count| {
+            let request = |i| LockRequest { name: format!("k{}", i / 2).into(), lease: client.grant(600) };
+            Box::new(Vec::from_iter((0..count).map(|i| client.begin_call("v3lockpb.Lock/Lock", &request(i)))))
+        }),
         ("keys of another lease", |client, count| {
             let lease = client.grant(600);
             repeat(count, |i| {
@@ -398,6 +415,21 @@ const ZOOKEEPER: Model = Model {
         }),
         ("sessions", |client, count| repeat(count, |_| drop(client.zookeeper()))),
         ("connections", |client, count| Box::new(Vec::from_iter((0..count).map(|_| client.zookeeper())))),
+        ("ACLs of other nodes", |client, count| {
+            let node = |i| Create::new(&format!("/k{i}"), "".into(), Create::PERSISTENT);
+            in_session(client, (0..count).map(|i| Request::Create(Create { acl: acl_for(i..=i), ..node(i) })))
+        }),
+        ("ACL entries of the used nodes", |client, count| {
+            let acl = acl_for(1..=count / BOUNDED_DIVISOR);
+            let set =
+                |path: &str| Request::SetAcl { path: path.into(), acl: acl.clone(), version: ANY_VERSION };
+            in_session(client, ["/", "/a", "/l", "/q"].map(set))
+        }),
+        ("nodes with a TTL", |client, count| {
+            let node = |i| Create::new(&format!("/k{i}"), "".into(), Create::TTL);
+            let form = CreateForm::Ttl(600_000);
+            in_session(client, (0..count).map(|i| Request::Create(Create { form, ..node(i) })))
+        }),
         ("containers", |client, count| {
             let node = |i| Create::new(&format!("/k{i}"), "".into(), Create::CONTAINER);
             in_session(
@@ -430,6 +462,12 @@ fn in_session(client: &Client, requests: impl IntoIterator<Item = Request>) -> B
 
 fn create(path: &str, flags: i32) -> Request {
     Request::Create(Create::new(&format!("/{path}"), vec![7; 2_000].into(), flags))
+}
+
+/// Returns an ACL with some users, of which only the last entry admits the tests.
+fn acl_for(users: impl Iterator<Item = usize>) -> Vec<Acl> {
+    let entry = |user| Acl { permissions: Acl::ALL, id: Id::new("sasl", &format!("u{user}")) };
+    users.map(entry).chain(Acl::open()).collect()
 }
 
 fn delete(path: &str) -> Request {
@@ -480,6 +518,24 @@ const CONSUL: Model = Model {
                 consul(client, "PUT /v1/catalog/register", body);
             })
         }),
+        ("timers of checks", |client, count| {
+            register(client, "n1", "s");
+            repeat(count, |i| {
+                let check =
+                    json!({"Name": format!("c{i}"), "ServiceID": "s", "TTL": "1h", "Status": "passing"});
+                consul(client, "PUT /v1/agent/check/register", check);
+            })
+        }),
+        ("sessions with a TTL", |client, count| {
+            repeat(count, |_| consul(client, "PUT /v1/session/create", json!({"Checks": [], "TTL": "1h"})))
+        }),
+        ("keys in a lock-delay", |client, count| {
+            repeat(count, |i| {
+                let session = session_with_delay(client, "60s");
+                consul(client, &format!("PUT /v1/kv/k{i}?acquire={session}"), json!(1));
+                consul(client, &format!("PUT /v1/session/destroy/{session}"), Value::Null);
+            })
+        }),
         ("held locks", |client, count| {
             let session = create_session(client);
             repeat(count, |i| consul(client, &format!("PUT /v1/kv/k{i}?acquire={session}"), json!(1)))
@@ -504,6 +560,14 @@ const CONSUL: Model = Model {
             register(client, "n2", "db");
             consul(client, "PUT /v1/catalog/deregister", json!({"Node": "n2"}));
         }),
+        ("DNS query after a change", |client| {
+            let address = Ipv4Addr::from_bits(client.host().random() as u32);
+            let body = json!({"Node": "n3", "Address": address, "Service": {"Service": "db"}});
+            consul(client, "PUT /v1/catalog/register", body);
+            let Response::Records(Ok(found)) = client.resolve(Query::Health("db".into())) else { panic!() };
+            // A search would visit all instances. The latest change is last.
+            assert_eq!(found.ipv4.last(), Some(&address.into()));
+        }),
         ("session with a lock", |client| {
             let session = create_session(client);
             consul(client, &format!("PUT /v1/kv/b?acquire={session}"), json!(1));
@@ -519,7 +583,12 @@ fn consul(client: &Client, line: &str, body: Value) {
 }
 
 fn create_session(client: &Client) -> String {
-    let reply = client.consul("PUT /v1/session/create", r#"{"Checks": [], "LockDelay": "0s"}"#);
+    session_with_delay(client, "0s")
+}
+
+fn session_with_delay(client: &Client, delay: &str) -> String {
+    let reply =
+        client.consul("PUT /v1/session/create", json!({"Checks": [], "LockDelay": delay}).to_string());
     let session: Value = serde_json::from_slice(&reply.expect("a reply").body).expect("a session");
     session["ID"].as_str().expect("an id").to_owned()
 }
@@ -547,6 +616,25 @@ const KEYSPACES: Model = Model {
         }),
         ("finished transactions", |client, count| repeat(count, |_| transact(client))),
         ("finished sagas", |client, count| repeat(count, |_| run_saga(client))),
+        ("keys with a TTL", |client, count| {
+            let body = r#"{"value": "v", "ttl-ms": 3600000}"#;
+            repeat(count, |i| _ = http(client, &format!("PUT /v1/keyspaces/s/keys/k{i}"), body))
+        }),
+        ("idempotency keys", |client, count| {
+            repeat(count, |i| transact(&client.with_header("idempotency-key", &format!("k{i}"))))
+        }),
+        ("orders", |client, count| {
+            repeat(count, |i| {
+                let branch = json!({"participant": "s", "work": [{"put": {"key": "b", "value": "v"}}]});
+                let order = json!({"branches": [branch], "order": {"id": format!("o{i}")}});
+                http(client, "POST /v1/transactions", &order.to_string());
+            })
+        }),
+        ("other keyspaces", unfinished::keyspaces),
+        ("participants", unfinished::participants),
+        ("prepared transactions", unfinished::prepared_transactions),
+        ("waiting sagas", unfinished::waiting_sagas),
+        ("waiting reads", unfinished::waiting_reads),
     ],
     reads: &[
         ("get", |client| _ = http(client, "GET /v1/keyspaces/s/keys/a", "")),
@@ -598,6 +686,15 @@ const LOCKS: Model = Model {
         ("other locks", |client, count| repeat(count, |i| _ = claim(client, &format!("k{i}")))),
         ("waiters for another lock", |client, count| {
             repeat(count, |_| _ = http(client, "POST /v1/locks/k/claims", r#"{"queue": true}"#))
+        }),
+        ("shared holders of another lock", |client, count| {
+            let claim = r#"{"mode": "shared"}"#;
+            repeat(count / BOUNDED_DIVISOR, |_| _ = http(client, "POST /v1/locks/k/claims", claim))
+        }),
+        ("waiting reads", |client, count| {
+            let version = client.show("/v1/locks/a").text("version").to_owned();
+            let begin = |i| client.begin_http(&format!("GET /v1/locks/k{i}?since={version}&wait=1m"), "");
+            Box::new(Vec::from_iter((0..count).map(begin)))
         }),
         ("released claims", |client, count| repeat(count, |_| claim_and_release(client))),
     ],

@@ -12,8 +12,8 @@ use synod_protocols::{NodeId, Wire};
 use synod_replica::ClusterId;
 
 /// A transaction whose coordinator answers no questions.
-const TXN: TxnId = TxnId { coordinator: NodeId(1 << 41), epoch: 1, number: 1 };
-const STAMP: Stamp = Stamp { epoch: 1, floor: TXN };
+pub(super) const TXN: TxnId = TxnId { coordinator: NodeId(1 << 41), epoch: 1, number: 1 };
+pub(super) const STAMP: Stamp = Stamp { epoch: 1, floor: TXN };
 const COMMIT: Message = Message::Decide { stamp: STAMP, txn: TXN, decision: Decision::Commit };
 
 /// The reads that cover the account y, and that must not miss a commit.
@@ -21,11 +21,15 @@ const WAITING: [&str; 4] = ["/y", "/y?consistency=sequential", "?prefix=y", "?co
 
 /// Sends a message of that coordinator to `bank2`, and returns the responses.
 fn post(leader: &Client, message: Message) -> Vec<Message> {
-    let id = NodeId(leader.show("/v1/keyspaces/bank2").json["id"].as_u64().expect("a number"));
+    post_to(leader, "bank2", message)
+}
+
+pub(super) fn post_to(leader: &Client, keyspace: &str, message: Message) -> Vec<Message> {
+    let id = NodeId(leader.show(&format!("/v1/keyspaces/{keyspace}")).json["id"].as_u64().expect("a number"));
     let envelope = Envelope {
         coordinator: TXN.coordinator,
         participant: NodeId(7),
-        to: To::Keyspace(RemoteKeyspace { cluster: coordinator_of(ClusterId(1)), id, name: "bank2".into() }),
+        to: To::Keyspace(RemoteKeyspace { cluster: coordinator_of(ClusterId(1)), id, name: keyspace.into() }),
         reply: vec!["http://silent".into()],
         reply_token: String::new(),
         messages: vec![message],

@@ -1,8 +1,9 @@
 //! Users, roles and permissions. The paths are those of the user `app`, which may use the prefix `l/`.
 
 use super::*;
-use crate::tests::client::users::keys;
-use synod_auth::{PermissionType, basic_authorization};
+use crate::tests::client::users::{keys, scoped};
+use synod_auth::PermissionType::Readwrite;
+use synod_auth::{Scope, basic_authorization};
 use synod_etcd::proto::authpb::Permission;
 
 pub(super) const ACCOUNTS: Model = Model {
@@ -13,7 +14,12 @@ pub(super) const ACCOUNTS: Model = Model {
         client.add_user("root");
         client.add_user("other");
         client.add_user("app");
-        client.permit("app", &[keys("", "l/", PermissionType::Readwrite)]);
+        let own = keys("", "l/", Readwrite);
+        let in_consul = Permission { scope: Scope::ConsulKeys.into(), ..own.clone() };
+        let service = Permission { key: "web".into(), ..scoped(Scope::ConsulCatalog, "service", Readwrite) };
+        client.permit("app", &[own, in_consul, service]);
+        consul(client, "PUT /v1/kv/l/1", json!(1));
+        register(client, "n1", "web");
         client.change("AuthEnable", &());
     },
     dimensions: &[
@@ -33,17 +39,37 @@ pub(super) const ACCOUNTS: Model = Model {
                 root.change("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "app".into(), role });
             })
         }),
+        ("logouts", |client, count| {
+            repeat(count, |_| _ = http(&client.log_in("app"), "POST /v1/logout", ""))
+        }),
+        ("permissions for Consul", |client, count| {
+            repeat(count, |i| {
+                let name = format!("s{i}").into();
+                let service = Permission { key: name, ..scoped(Scope::ConsulCatalog, "service", Readwrite) };
+                let keys = Permission { scope: Scope::ConsulKeys.into(), ..permission(i) };
+                root(client).permit("app", &[service, keys]);
+            })
+        }),
         ("logins", |client, count| repeat(count, |_| _ = client.log_in("other").get("l/1"))),
     ],
     reads: &[
         ("get", |client| assert!(app(client).get("l/1").is_ok())),
         ("denied get", |client| assert!(app(client).get("a").is_err())),
         ("list", |client| assert_eq!(list(&app(client), range("l/", "l0")), 3)),
+        ("list of Consul's keys", |client| consul(&app(client), "GET /v1/kv/?recurse", Value::Null)),
+        ("list of services", |client| consul(&app(client), "GET /v1/catalog/services", Value::Null)),
         ("watch", |client| _ = app(client).watch("l/1")),
     ],
     writes: &[
         ("transaction", |client| {
             execute(&app(client), ["l/1", "l/2", "l/3"].map(|key| RequestPut(put(key, ""))))
+        }),
+        ("put in Consul", |client| consul(&app(client), "PUT /v1/kv/l/1", json!(1))),
+        ("registration", |client| {
+            let port = client.host().random() as u16;
+            let body =
+                json!({"Node": "n1", "SkipNodeUpdate": true, "Service": {"Service": "web", "Port": port}});
+            consul(&app(client), "PUT /v1/catalog/register", body);
         }),
         ("login", |client| assert!(client.log_in("app").get("l/1").is_ok())),
         ("new user", |client| {
@@ -88,6 +114,6 @@ fn permission(number: usize) -> Permission {
     Permission {
         key: format!("{number}/").into(),
         range_end: format!("{number}0").into(),
-        ..keys("", "", PermissionType::Readwrite)
+        ..keys("", "", Readwrite)
     }
 }

@@ -22,6 +22,9 @@ pub(super) const CAUSAL: Model = Model {
         ("siblings of the register", |client, count| {
             repeat(BATCH * count, |_| change(client, "s", json!({"kind": "siblings", "value": "v"})))
         }),
+        ("other keyspaces", |client, count| {
+            repeat(count / BOUNDED_DIVISOR, |i| client.create(&format!("k{i}"), "causal"))
+        }),
         ("additions to the counter", |client, count| repeat(count, |_| add(client))),
     ],
     reads: &[
@@ -47,7 +50,13 @@ pub(super) const EVENTUAL: Model =
     Model { name: "eventual keyspaces", prepare: |client| prepare(client, "eventual"), ..CAUSAL };
 
 fn without_one_member(_: StateOptions) -> Client {
-    let client = Client::of(Host::with(3, |config| config.weak.segment_bytes = 1 << 20).with_weak_files());
+    let client = Client::of(
+        Host::with(3, |config| {
+            config.weak.segment_bytes = 1 << 20;
+            allow_many_keyspaces(config);
+        })
+        .with_weak_files(),
+    );
     let other = client.at_next().member;
     client.host().link_weak(client.member, other);
     client
