@@ -115,9 +115,9 @@ async fn ask(
         let cluster = ClusterId::from_random(keys::random().map_err(random)?);
         match decide(me, &answers, cluster) {
             Decision::Found(charter) => {
-                if others.is_empty() {
+                if others.is_empty() && !config.peer_address().ends_with(":0") {
                     // No other member is configured. If this address already belongs to a cluster, its
-                    // members dial it.
+                    // members dial it. None can know a port that the system has just chosen.
                     sleep(CALLED_WITHIN.max(config.peer_timeout() / 4)).await;
                 }
                 if let Some(why) = claim.take() {
