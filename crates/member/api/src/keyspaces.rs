@@ -257,6 +257,24 @@ pub struct KeyPage {
     pub session: Option<String>,
 }
 
+/// A page of the changes to the keys with a prefix.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct KeyChanges {
+    /// True if the client must first forget all keys, because a complete list begins.
+    pub reset: bool,
+    /// Keys that may have changed, in byte order. A deleted one has the value null.
+    pub keys: Vec<Entry>,
+    /// True if more pages follow. Otherwise the client's copy is now a snapshot of the keys.
+    pub more: bool,
+    /// Value of `after` for the next request.
+    pub next: String,
+    /// Session token for the next request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

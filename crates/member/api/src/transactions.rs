@@ -2,6 +2,7 @@
 
 use crate::Text;
 use crate::error::ErrorCode;
+use crate::sagas::SagaRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,6 +26,10 @@ pub struct TransactionRequest {
     /// The order that this transaction executes. `branches` may then be empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<OrderRequest>,
+    /// A saga that starts if and only if the transaction commits. It has no `order` of its own. `branches` may
+    /// then be empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub saga: Option<SagaRequest>,
 }
 
 /// The order that a transaction or a saga executes. If it exists, the response is that of its first request.
@@ -215,6 +220,12 @@ pub struct TransactionOutcome {
     /// Data read at each participant, in the order of the operations. Null for a missing key.
     #[serde(default)]
     pub answers: BTreeMap<String, Vec<Option<Found>>>,
+    /// Result of each database and service: the rows of each statement, or the response to its prepare.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub results: BTreeMap<String, Value>,
+    /// Id of the saga that has started with the commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub saga: Option<String>,
     /// Version that was read or written. Two-phase commit has one only with several groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

@@ -40,5 +40,6 @@ pub use state::{
     Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
 };
 pub use state::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice, Ttls};
+pub use state::{Entries, SagaStart};
 pub use state::{Prune, Pruned, SagaOrder, Usage};
 pub use transactions::limits::{KEY_BYTES_MAX, Limits};

@@ -15,11 +15,12 @@
 //! of its key waits for the outcome, see [`Visible`].
 
 use crate::session::{SessionError, WAIT};
-use crate::{KeyspaceId, Keyspaces, Model, Version, Visible};
+use crate::{Entries, KeyspaceId, Keyspaces, Model, Version, Visible};
 use bytes::Bytes;
-use synod_protocols::commit::{Item, TxnId};
+use synod_protocols::commit::TxnId;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Time};
+use synod_replica::model::ModelError;
 
 /// A client's request to read a keyspace on the log.
 #[derive(Clone, Debug)]
@@ -51,6 +52,8 @@ pub enum Keys {
         after: Bytes,
         /// Maximum number of keys.
         max: usize,
+        /// With a version, the page has only the keys that may have changed since then, deleted ones too.
+        since: Option<Version>,
     },
 }
 
@@ -82,8 +85,8 @@ pub enum Progress {
     },
     /// Answer the client.
     Done {
-        /// The keys that exist, with their values, in order.
-        pairs: Vec<(Bytes, Item)>,
+        /// The keys that were found.
+        pairs: Entries,
         /// Log index of the state that was read, for the session's next token.
         index: Index,
         /// Version that was read.
@@ -174,7 +177,8 @@ impl Read {
             Phase::CatchingUp(_) | Phase::Fresh | Phase::InDoubt(_) => {}
         }
         let version = self.request.at.unwrap_or(state.version());
-        if version > state.version() && !self.is_confirmed {
+        let since = if let Keys::Page { since, .. } = self.request.keys { since } else { None };
+        if version.max(since.unwrap_or_default()) > state.version() && !self.is_confirmed {
             self.phase = Phase::Unconfirmed;
             return Ok(Progress::Confirm);
         }
@@ -195,7 +199,7 @@ impl Read {
         }
     }
 
-    fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Vec<(Bytes, Item)>>, ReadError> {
+    fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Entries>, ReadError> {
         let space = self.request.space;
         let own = (self.coordinator, at);
         if state.registry().keyspace_on_log(space).is_none() {
@@ -207,12 +211,20 @@ impl Read {
         if !state.has_version(at) || at < state.last_move_of(space) {
             return Err(ReadError::TooOld(at));
         }
+        let storage = |error: ModelError| ReadError::Storage(error.to_string());
         let visible = match &self.request.keys {
             Keys::One(key) => state.visible_value(own, space, key).map(|Visible { found, in_doubt }| {
                 Visible { found: found.into_iter().map(|value| (key.clone(), value)).collect(), in_doubt }
             }),
-            Keys::Page { prefix, after, max } => state.visible_values(own, space, (prefix, after), *max),
+            Keys::Page { prefix, after, max, since: None } => {
+                state.visible_values(own, space, (prefix, after), *max)
+            }
+            Keys::Page { prefix, after, max, since: Some(since) } => {
+                let changes = state.visible_changes(own, (space, *since), (prefix, after), *max);
+                return changes.map_err(storage)?.ok_or(ReadError::TooOld(*since));
+            }
         };
-        visible.map_err(|error| ReadError::Storage(error.to_string()))
+        let Visible { found, in_doubt } = visible.map_err(storage)?;
+        Ok(Visible { found: found.into_iter().map(|(key, item)| (key, Some(item))).collect(), in_doubt })
     }
 }

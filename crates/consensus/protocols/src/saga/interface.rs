@@ -54,6 +54,22 @@ pub enum Request {
         /// Plan of the saga.
         plan: Plan,
     },
+    /// Same as [`Request::Begin`], but the saga only gets its id and its room. A host that
+    /// [keeps the records](Config::is_kept) can then store [`SagaRecord::Began`] together with other changes,
+    /// until the next incarnation begins. It must send [`Request::Settle`] when it knows the result.
+    Reserve {
+        /// Returned with the id or the refusal.
+        ticket: Ticket,
+        /// Plan of the saga.
+        plan: Plan,
+    },
+    /// Runs or drops a reserved saga. It has no answer.
+    Settle {
+        /// The saga.
+        saga: SagaId,
+        /// True if its beginning is stored, false if it never will be.
+        has_begun: bool,
+    },
     /// Changes the course of a saga.
     Intervene {
         /// Returned with the answer.
@@ -230,9 +246,10 @@ impl Request {
     pub fn ticket(&self) -> Option<Ticket> {
         match self {
             Request::Begin { ticket, .. }
+            | Request::Reserve { ticket, .. }
             | Request::Intervene { ticket, .. }
             | Request::Report { ticket, .. } => Some(*ticket),
-            Request::Load { .. } => None,
+            Request::Load { .. } | Request::Settle { .. } => None,
         }
     }
 }

@@ -218,6 +218,11 @@ impl Orchestrator {
         let done = match request {
             _ if self.abstains => Err(Refusal::Damaged),
             Request::Begin { ticket, plan } => self.begin(now, ticket, plan, out),
+            Request::Reserve { ticket, plan } => self.reserve(now, ticket, &plan, out),
+            Request::Settle { saga, has_begun } => {
+                self.settle(now, saga, has_begun, out);
+                Ok(())
+            }
             Request::Intervene { ticket, saga, by, what } => {
                 let done = self.change(now, saga, out, |change| change.on_intervention(by, what));
                 done.unwrap_or(Err(Refusal::Unknown)).map(|()| out.event(Event::Agreed { ticket }))
@@ -243,8 +248,42 @@ impl Orchestrator {
         plan: Plan,
         out: &mut Effects<Self>,
     ) -> Result<(), Refusal> {
+        let saga = self.admit(&plan)?;
+        out.record(Record::Began { saga: self.last, plan });
+        out.event(Event::Began { ticket, saga: self.last });
+        self.insert(now, self.last, saga, out);
+        Ok(())
+    }
+
+    /// A reserved saga is suspended, so it does nothing, but it counts for the floor and the limits.
+    fn reserve(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        plan: &Plan,
+        out: &mut Effects<Self>,
+    ) -> Result<(), Refusal> {
+        assert!(self.config.is_kept, "a checkpoint would store a reserved saga");
+        let mut saga = self.admit(plan)?;
+        saga.is_suspended = true;
+        out.record(Record::Counted { saga: self.last });
+        out.event(Event::Began { ticket, saga: self.last });
+        self.insert(now, self.last, saga, out);
+        Ok(())
+    }
+
+    fn settle(&mut self, now: Time, id: SagaId, has_begun: bool, out: &mut Effects<Self>) {
+        if has_begun {
+            self.change(now, id, out, |change| change.saga.is_suspended = false);
+        } else if let Some(saga) = self.sagas.remove(&id) {
+            self.schedule.remove(id, &saga);
+        }
+    }
+
+    /// Checks a new saga against the limits, and makes its id the latest one.
+    fn admit(&mut self, plan: &Plan) -> Result<Saga, Refusal> {
         let Limits { sagas_max, bytes_max, plan_bytes_max, .. } = self.config.limits;
-        let saga = Saga::new(&plan).map_err(Refusal::Plan)?;
+        let saga = Saga::new(plan).map_err(Refusal::Plan)?;
         if saga.plan.work_bytes() > plan_bytes_max {
             return Err(Refusal::Size);
         }
@@ -256,10 +295,7 @@ impl Orchestrator {
             return Err(Refusal::Overloaded(step.service));
         }
         self.last = SagaId(self.last.0 + 1);
-        out.record(Record::Began { saga: self.last, plan });
-        out.event(Event::Began { ticket, saga: self.last });
-        self.insert(now, self.last, saga, out);
-        Ok(())
+        Ok(saga)
     }
 
     /// Handles an answer. Fails if it names no step of its sender. A saga that has ended needs no answers.

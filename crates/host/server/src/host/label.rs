@@ -34,7 +34,8 @@ pub(super) fn of_command(command: Bytes) -> Option<String> {
                 format!("keyspace {} learns of coordinator {coordinator}", space.0)
             }
             synod_keyspaces::Command::Process { step } => of_step(&step),
-            synod_keyspaces::Command::Execute { branches, once } => of_work(&branches, &once),
+            synod_keyspaces::Command::Execute { branches, once }
+            | synod_keyspaces::Command::ExecuteWithSaga { branches, once, .. } => of_work(&branches, &once),
             synod_keyspaces::Command::Groups { .. } => "ranges and groups".to_owned(),
             synod_keyspaces::Command::Recovery { .. } => "recovery of a group".to_owned(),
             synod_keyspaces::Command::Timed { command, .. } => {

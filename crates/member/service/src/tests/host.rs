@@ -58,8 +58,12 @@ pub(super) struct Host {
     pub(super) files: Arc<SimFiles>,
     /// Number of their reads for which a run of a member has waited.
     pub(super) waits: u64,
+    /// A fault, which happens after this many further steps of the replicas and the members.
+    pub(super) fault: Option<(usize, Fault)>,
     last_call: TaskId,
 }
+
+pub(super) type Fault = fn(&mut Cluster<Models>);
 
 pub(super) struct Forward {
     from: usize,
@@ -115,6 +119,7 @@ impl Host {
             },
             files: Arc::default(),
             waits: 0,
+            fault: None,
             last_call: TaskId(0),
         }
     }
@@ -164,7 +169,9 @@ impl Host {
 
     fn settle(&mut self) {
         for _ in 0..RUNS_MAX {
+            self.maybe_inject_fault();
             self.cluster.settle();
+            self.maybe_inject_fault();
             for (at, reply) in take(&mut self.cluster.replies) {
                 self.members[at].step(Input::Reply(reply));
             }
@@ -186,6 +193,13 @@ impl Host {
             if is_idle && !self.cluster.running().into_iter().any(has_work) {
                 return;
             }
+        }
+    }
+
+    fn maybe_inject_fault(&mut self) {
+        match self.fault.take() {
+            Some((0, inject)) => inject(&mut self.cluster),
+            fault => self.fault = fault.map(|(steps, inject)| (steps - 1, inject)),
         }
     }
 

@@ -6,6 +6,7 @@
 #![expect(dead_code, reason = "these tests read the models directly, without queries")]
 
 mod applications;
+mod changes;
 mod client;
 mod cluster;
 mod consul;
@@ -25,6 +26,7 @@ mod permissions;
 mod prepared;
 mod quotas;
 mod saga_operations;
+mod saga_start;
 mod sagas;
 mod sessions;
 mod space;

@@ -1,7 +1,7 @@
 //! Types that a [`ProcessHost`](super::ProcessHost) and its program exchange.
 
 use crate::Limit;
-use crate::state::{KeyspaceId, ProcessId, Step, Verdict};
+use crate::state::{KeyspaceId, ProcessId, SagaStart, Step, Verdict};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::NodeId;
@@ -110,6 +110,13 @@ pub enum Input {
     },
     /// A client's request about a saga. It is answered by a [`Reply`].
     Saga(saga::Request),
+    /// The end of a transaction that has reserved a saga.
+    Settle {
+        /// The reservation.
+        start: SagaStart,
+        /// False if the transaction may still commit.
+        is_decided: bool,
+    },
     /// The answer of a service to a saga's request.
     Served {
         /// The service.

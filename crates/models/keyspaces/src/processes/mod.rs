@@ -162,6 +162,7 @@ impl ProcessHost {
                 self.participate(now, space, ProcessInput::Request(request), state, out);
             }
             Input::Saga(request) => self.on_saga(now, request, out),
+            Input::Settle { start, is_decided } => self.on_settle(now, &start, is_decided, state, out),
             Input::Served { from, message } => {
                 // An answer to an earlier incarnation is still valid.
                 if self.orchestrator.running().is_some() {
@@ -208,6 +209,11 @@ impl ProcessHost {
     /// The orchestrator, if it is running.
     pub fn orchestrator(&self) -> Option<&Orchestrator> {
         self.orchestrator.running()
+    }
+
+    /// The incarnation of the orchestrator, if it is running.
+    pub(crate) fn orchestrator_incarnation(&self) -> Option<Index> {
+        self.orchestrator.incarnation()
     }
 
     /// The participants that are running.

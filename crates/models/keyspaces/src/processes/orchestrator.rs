@@ -4,7 +4,7 @@ use super::hosted::Completion;
 use super::instance::Output;
 use super::{Failure, Notice, Outbox, Outcome, ProcessHost};
 use crate::Limit;
-use crate::state::{Keyspaces, ProcessId, Step};
+use crate::state::{Keyspaces, ProcessId, SagaStart, Step};
 use litemap::LiteMap;
 use std::time::Duration;
 use synod_protocols::log::Ticket;
@@ -57,8 +57,8 @@ impl ProcessHost {
             return out.fail(ticket, Failure::Busy(Limit::Waiting));
         }
         let saga = match &request {
-            Request::Begin { .. } | Request::Load { .. } => SagaId::default(),
-            Request::Intervene { saga, .. } => *saga,
+            Request::Begin { .. } | Request::Reserve { .. } | Request::Load { .. } => SagaId::default(),
+            Request::Intervene { saga, .. } | Request::Settle { saga, .. } => *saga,
             Request::Report { message, .. } => message.step().0,
         };
         self.saga_clients.waiting.insert(ticket, saga);
@@ -66,6 +66,30 @@ impl ProcessHost {
             self.saga_clients.held.insert(ticket, ());
         }
         self.orchestrate(now, Input::Request(request), out);
+    }
+
+    /// Runs a reserved saga if its transaction has stored it, and otherwise drops it.
+    pub(super) fn on_settle(
+        &mut self,
+        now: Time,
+        start: &SagaStart,
+        is_decided: bool,
+        state: &Keyspaces,
+        out: &mut Outbox,
+    ) {
+        if self.orchestrator.incarnation() != Some(start.incarnation) {
+            return;
+        }
+        match state.is_open_saga(start.saga) {
+            Ok(has_begun) if has_begun || is_decided => {
+                self.orchestrate(now, Input::Request(Request::Settle { saga: start.saga, has_begun }), out);
+            }
+            // The next incarnation loads the saga, or its first entry keeps the transaction from committing.
+            _ => {
+                self.orchestrator.end_incarnation(now);
+                self.saga_clients.on_incarnation_end(out);
+            }
+        }
     }
 
     pub(super) fn orchestrate(&mut self, now: Time, input: Input<Orchestrator>, out: &mut Outbox) {

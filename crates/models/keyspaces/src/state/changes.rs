@@ -4,17 +4,23 @@
 //! changes, the state lists the keys that it writes. Both may report a change that has not happened, but
 //! neither misses one. A commit that is applied later than its version is listed when it is applied.
 
-use super::{GroupId, KeyspaceId, Keyspaces, Membership, Version, View};
+use super::values::Range;
+use super::versions::EXAMINED_MAX;
+use super::{GroupId, KeyspaceId, Keyspaces, Membership, Version, View, Visible};
+use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::mem;
-use synod_protocols::commit::{Bounds, KeyOp};
-use synod_protocols::wire_format;
+use synod_protocols::commit::{Bounds, Item, KeyOp};
+use synod_protocols::{NodeId, wire_format};
 use synod_replica::model::ModelError;
 
 /// Size of a list of changed keys above which it is given up, in bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// Size that each key counts in addition to its length, in bytes.
 const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// Keys in order, each with its content. `None` stands for a deleted key.
+pub type Entries = Vec<(Bytes, Option<Item>)>;
 
 /// The keys that a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +111,38 @@ impl Keyspaces {
         let since = if self.is_divided(space) { since.min(self.version()) } else { since };
         Ok(self.predates_move(View::Stored, space, std::slice::from_ref(&condition))
             || self.check_unchanged(space, &condition, since, std::iter::empty(), examined)?.is_err())
+    }
+
+    /// Same as [`Keyspaces::visible_values`] for the keys that may have changed after `since`. Returns `None`
+    /// if those are no longer known, or if too many keys of any kind have changed.
+    pub(crate) fn visible_changes(
+        &self,
+        (own, at): (NodeId, Version),
+        (space, since): (KeyspaceId, Version),
+        (prefix, after): (&[u8], &[u8]),
+        max: usize,
+    ) -> Result<Option<Visible<Entries>>, ModelError> {
+        if !self.has_version(since) || since < self.last_move_of(space) {
+            return Ok(None);
+        }
+        let Some(mut keys) = self.changed_since(space, (prefix, after), since, EXAMINED_MAX)? else {
+            return Ok(None);
+        };
+        // A commit is visible before it reaches the undo log.
+        let range = Range { prefix, after, last: None };
+        keys.extend(self.committed_changes(space, range, at)?.into_keys().map(Bytes::from));
+
+        let mut found = Entries::new();
+        let mut bytes = 0;
+        for key in keys.into_iter().take(max) {
+            let item = self.value_in(View::At(at), space, &key)?;
+            bytes += key.len() + item.as_ref().map_or(0, |item| item.value.len());
+            found.push((key, item));
+            if bytes > super::LIST_BYTES_MAX && found.len() > 1 {
+                break;
+            }
+        }
+        Ok(Some(Visible { found, in_doubt: self.prepared.in_doubt((own, at), space, range) }))
     }
 
     /// Returns the other groups that own some of the keys.

@@ -6,8 +6,8 @@
 //! [`crate::processes`].
 
 use super::{
-    Assembly, Entry, Journal, KeyspaceId, Keyspaces, Label, Once, Outcome, ReadCheck, Route, Verdict,
-    Version, value_key,
+    Assembly, Entry, Journal, KeyspaceId, Keyspaces, Label, Once, Outcome, ReadCheck, Route, SagaStart,
+    Verdict, Version, value_key,
 };
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -168,14 +168,17 @@ fn checkpoint_key(process: ProcessId) -> Vec<u8> {
     [&b"k"[..], &process.number().to_be_bytes()].concat()
 }
 
-/// Returns the outcome in a record of the coordinator, with its place. It lacks its version.
-fn receipt_in(record: &Bytes) -> Option<(Once, Outcome)> {
+/// Returns the outcome in a record of the coordinator, with its place and its saga. It lacks its version.
+fn receipt_in(record: &Bytes) -> Option<(Once, Outcome, Option<SagaStart>)> {
     let CoordinatorRecord::Receipt { txn, label, answers } = Wire::from_bytes(record.clone()).ok()? else {
         return None;
     };
-    let (once, assembly) = <(Once, Assembly)>::from_bytes(label).ok()?;
+    let ((once, assembly), start) = match <(Once, Assembly)>::from_bytes(label.clone()) {
+        Ok(place) => (place, None),
+        Err(_) => Wire::from_bytes(label).map(|(place, start)| (place, Some(start))).ok()?,
+    };
     let result = Ok(assembly.assemble(answers));
-    Some((once, Outcome { txn: Some(txn), route: Route::TwoPhase, version: Version(0), result }))
+    Some((once, Outcome { txn: Some(txn), route: Route::TwoPhase, version: Version(0), result }, start))
 }
 
 impl Keyspaces {
@@ -340,7 +343,7 @@ impl Keyspaces {
                     records
                 }
                 ProcessId::Keyspace(_) => records,
-                ProcessId::Coordinator => self.store_receipts(records)?,
+                ProcessId::Coordinator => self.store_receipts(index, records)?,
                 ProcessId::Orchestrator => self.store_saga_records(index, records)?,
             };
             if replaces {
@@ -362,8 +365,8 @@ impl Keyspaces {
         Ok(verdict)
     }
 
-    /// True unless another entry has changed what the process has read, or has used an idempotency key first.
-    /// The leader avoids both, but it may not have known all earlier entries.
+    /// True unless another entry has changed what the process has read, has used an idempotency key first, or
+    /// has ended the reservation of a saga. The leader may not have known all earlier entries.
     fn may_count(
         &self,
         process: ProcessId,
@@ -378,15 +381,15 @@ impl Keyspaces {
             }
             return check.map_or(Ok(true), |check| self.holds(space, &check));
         }
-        let once = |record: &Bytes| match process {
-            ProcessId::Coordinator => receipt_in(record).map(|(once, _)| once),
+        let conditions = |record: &Bytes| match process {
+            ProcessId::Coordinator => receipt_in(record).map(|(once, _, start)| (once, start)),
             _ => match SagaRecord::from_bytes(record.clone()) {
-                Ok(SagaRecord::Began { plan, .. }) => Label::of(&plan).key.map(|key| Once::Key { key }),
+                Ok(SagaRecord::Began { plan, .. }) => Some((Once::Key { key: Label::of(&plan).key? }, None)),
                 _ => None,
             },
         };
-        for once in records.iter().filter_map(once) {
-            if !self.is_due(&once)? {
+        for (once, start) in records.iter().filter_map(conditions) {
+            if !self.is_due(&once)? || !start.map_or(Ok(true), |start| self.is_reserved(&start))? {
                 return Ok(false);
             }
         }
@@ -394,12 +397,15 @@ impl Keyspaces {
     }
 
     /// Stores the receipts among the coordinator's records, and returns the other records.
-    fn store_receipts(&mut self, records: Vec<Bytes>) -> Result<Vec<Bytes>, ModelError> {
+    fn store_receipts(&mut self, index: Index, records: Vec<Bytes>) -> Result<Vec<Bytes>, ModelError> {
         self.follow_decisions(&records)?;
         let mut others = Vec::new();
         for record in records {
             match receipt_in(&record) {
-                Some((once, outcome @ Outcome { txn: Some(txn), .. })) => {
+                Some((once, mut outcome @ Outcome { txn: Some(txn), .. }, start)) => {
+                    if let (Some(start), Ok(answers)) = (start, &mut outcome.result) {
+                        answers.push(self.start_saga(index, start)?);
+                    }
                     let version = self.decided_version(txn)?.unwrap_or_default();
                     self.track(once, &Outcome { version, ..outcome });
                 }

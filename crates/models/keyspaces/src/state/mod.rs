@@ -46,6 +46,7 @@ mod outcomes;
 mod prepared;
 mod pruning;
 mod registry;
+mod saga_start;
 mod sagas;
 mod summaries;
 mod timers;
@@ -55,7 +56,7 @@ mod work;
 
 pub(crate) use age::Age;
 pub use age::Elapsed;
-pub use changes::{ChangedKeys, Watched};
+pub use changes::{ChangedKeys, Entries, Watched};
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use credentials::without_credentials;
 pub use groups::{
@@ -75,6 +76,7 @@ pub use orders::{Order, Usage};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route, StoredReceipt};
 pub(crate) use prepared::LOCKS;
 pub use pruning::{Prune, Pruned};
+pub use saga_start::SagaStart;
 pub(crate) use sagas::Mark;
 pub use sagas::{History, Label};
 pub use summaries::SagaOrder;
@@ -177,6 +179,15 @@ pub enum Command {
         /// The record that prevents a second execution.
         once: Once,
     },
+    /// Same as [`Command::Execute`], and begins a saga if the work commits.
+    ExecuteWithSaga {
+        /// The work.
+        branches: Branches,
+        /// The record that prevents a second execution.
+        once: Once,
+        /// The saga.
+        start: SagaStart,
+    },
     /// Stores the outcome of an aborted transaction, unless it has one already.
     Abort {
         /// The place of the outcome.
@@ -230,6 +241,7 @@ wire_format!(enum Command {
     12 => Timed { timing, command },
     13 => Recovery { command },
     14 => PruneOrders { prune },
+    15 => ExecuteWithSaga { branches, once, start },
 });
 
 impl Command {
@@ -411,6 +423,9 @@ impl Keyspaces {
         match command {
             Command::Process { step } => self.take_step(index, step).map(Response::Process),
             Command::Execute { branches, once } => self.execute_work(&branches, once).map(Response::Executed),
+            Command::ExecuteWithSaga { branches, once, start } => {
+                self.execute_with_saga(&branches, once, Some((index, start))).map(Response::Executed)
+            }
             Command::Abort { once, outcome } => self.store_abort(once, outcome).map(Response::Executed),
             Command::Groups { command } => self.apply_to_groups(command).map(Response::Groups),
             Command::Recovery { command } => self.apply_to_recovery(index, command).map(Response::Groups),
@@ -526,6 +541,7 @@ impl DataModel for Keyspaces {
         };
         match command {
             Command::Timed { .. } => None,
+            Command::ExecuteWithSaga { .. } => Some(Versions::SECOND),
             Command::Process { step } => step.is_decodable().then_some(Versions::FIRST),
             Command::Execute { once: Once::Key { key }, .. }
             | Command::Abort { once: Once::Key { key }, .. }

@@ -1,4 +1,5 @@
 mod orders;
+mod saga_start;
 mod timers;
 mod work;
 

@@ -31,7 +31,7 @@ const QUEUE: &[u8] = b"x";
 const KEY_END: [u8; 2] = [0, 1];
 /// Maximum number of changed keys that all conditions on prefixes of one keyspace examine. Beyond it the
 /// version is too old.
-const EXAMINED_MAX: usize = 100_000;
+pub(super) const EXAMINED_MAX: usize = 100_000;
 /// Number of keys in the queue that take as long to examine as one key takes in the undo log.
 const SEEK_KEYS: usize = 8;
 
@@ -304,7 +304,7 @@ impl Keyspaces {
 
     /// Returns the keys with a prefix after `after` that have changed since a version, unless more than
     /// `keys_max` keys of any kind have.
-    fn changed_since(
+    pub(super) fn changed_since(
         &self,
         space: KeyspaceId,
         (prefix, after): (&[u8], &[u8]),

@@ -10,10 +10,11 @@
 use super::outcomes::{IdempotencyKey, Outcome, Receipt, Route};
 use super::sagas::Mark;
 use super::values::{Start, View};
-use super::{KeyspaceId, Keyspaces, Version, is_placement};
+use super::{KeyspaceId, Keyspaces, SagaStart, Version, is_placement};
 use bytes::Bytes;
 use std::hash::Hasher;
 use synod_protocols::commit::{AbortReason, Changes, Footprint, KeyOp, Refusal, TxnId, Values, execute};
+use synod_protocols::log::Index;
 use synod_protocols::saga::SagaId;
 use synod_protocols::{Fingerprint, NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
@@ -245,8 +246,24 @@ impl Keyspaces {
     }
 
     pub(super) fn execute_work(&mut self, branches: &Branches, once: Once) -> Result<Executed, ModelError> {
+        self.execute_with_saga(branches, once, None)
+    }
+
+    /// `start` has the index of the entry, and the saga that begins if the work commits.
+    pub(super) fn execute_with_saga(
+        &mut self,
+        branches: &Branches,
+        once: Once,
+        start: Option<(Index, SagaStart)>,
+    ) -> Result<Executed, ModelError> {
         if !self.is_due(&once)? {
             return Ok(Executed::Skipped);
+        }
+        if let Some((_, start)) = &start
+            && !self.is_reserved(start)?
+        {
+            let why = Refusal::Unavailable { why: "it has restarted".into() };
+            return Ok(Executed::Locked(AbortReason::No { participant: SagaStart::PARTICIPANT, why }));
         }
         for (space, ops) in branches {
             let untimed = || self.lacks_timing().then_some(Refusal::Busy);
@@ -271,10 +288,11 @@ impl Keyspaces {
             Ok((answers, _)) if matches!(once, Once::Key { .. }) && exceeds_receipt(&answers) => {
                 Err(AbortReason::No { participant: answers[0].0, why: Refusal::TooMuch })
             }
-            Ok((answers, changes)) => {
+            Ok((mut answers, changes)) => {
                 for ((space, _), changes) in branches.iter().zip(changes) {
                     self.write(*space, changes, version)?;
                 }
+                answers.extend(start.map(|(index, start)| self.start_saga(index, start)).transpose()?);
                 Ok(answers)
             }
             Err(why) => Err(why),

@@ -2,12 +2,13 @@
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
 //! sagas at keyspaces. `groups::leader` connects them to the other groups of the cluster. `fencing` checks
-//! sequencers, and `acknowledgements` holds the response to a commit back.
+//! sequencers, `acknowledgements` holds the response to a commit back, and `saga_start` begins a saga with it.
 
 mod acknowledgements;
 mod expiry;
 pub(super) mod fencing;
 mod jobs;
+mod saga_start;
 
 use super::groups::leader::Groups;
 use super::interface::{
@@ -15,7 +16,7 @@ use super::interface::{
     SagaRequest, ServiceCall, Stats,
 };
 use super::listing::{PartialListing, phase_name};
-use super::plan::{ExternalKind, cost_of};
+use super::plan::{ExternalKind, Transaction, cost_of};
 use super::queue::Queue;
 use super::steps::KeyspaceStep;
 use super::trials::{TrialId, Untried};
@@ -24,7 +25,7 @@ use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, ProcessM
 use crate::state::LOCKS;
 use crate::{
     Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, Orphan, ProcessId, Receipt,
-    RecoveryCommand, Registry, Retention,
+    RecoveryCommand, Registry, Retention, SagaStart,
 };
 use acknowledgements::Unacknowledged;
 use bytes::Bytes;
@@ -84,6 +85,8 @@ pub struct TransactionHost {
     unacknowledged: Vec<Unacknowledged>,
     /// Ids of the idempotency keys of the requests in progress.
     pub(super) keys: BTreeSet<Bytes>,
+    /// Sagas of the transactions in progress, by client.
+    reserved: BTreeMap<Ticket, SagaStart>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     pub(super) steps: BTreeSet<StepCall>,
     /// Orphans to list with the next entry. Those beyond the limit are dropped, and found again later.
@@ -103,6 +106,8 @@ pub struct TransactionHost {
 #[derive(Debug)]
 enum Waiter {
     Saga(Ticket, Option<IdempotencyKey>),
+    /// The transaction begins when its saga is reserved.
+    Reservation(Ticket, Box<Transaction>),
     Resolution(Ticket),
     /// The request is the host's own.
     Internal,
@@ -160,6 +165,7 @@ impl TransactionHost {
             deferred: Vec::new(),
             unacknowledged: Vec::new(),
             keys: BTreeSet::new(),
+            reserved: BTreeMap::new(),
             steps: BTreeSet::new(),
             orphans: Vec::new(),
             expiry: Expiry::new(retention),
@@ -197,6 +203,8 @@ impl TransactionHost {
         }
         self.run_processes(context);
         self.poll_acknowledgements(context);
+        // A response may have released a saga.
+        self.run_processes(context);
         self.sample_log(context);
     }
 
@@ -422,7 +430,10 @@ impl TransactionHost {
                     false => return Err(HostError::Busy(Limit::Waiting)),
                 }
             }
-            (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
+            (Request::Run(transaction), _) => match transaction.saga.clone() {
+                Some(plan) => self.reserve_saga(client, transaction, plan),
+                None => self.begin_transaction(client, transaction, false, context)?,
+            },
             (Request::Page(transaction), _) => self.begin_transaction(client, transaction, true, context)?,
             (Request::Replay(outcome), _) => self.replay(client, outcome, Duration::ZERO, context)?,
             (Request::Settle(_), _) => return Ok(Some(Response::Settled)),
@@ -560,10 +571,22 @@ impl TransactionHost {
         processes::Reply { ticket, outcome }: processes::Reply,
         context: &mut Context<'_>,
     ) {
+        let is_transaction = matches!(self.waiters.get(&ticket), Some(Waiter::Reservation(..)));
         let client = match self.waiters.remove(&ticket) {
             Some(Waiter::Saga(client, key)) => {
                 key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
                 client
+            }
+            Some(Waiter::Reservation(client, asked)) => {
+                asked.key.iter().for_each(|key| _ = self.keys.remove(&key.id));
+                match outcome {
+                    Outcome::Saga(saga) => return self.on_reserved(client, *asked, saga, context),
+                    // A reservation alone has no effect.
+                    Outcome::Failed(Failure::UnknownOutcome) => {
+                        return context.reply(client, Err(HostError::Unavailable));
+                    }
+                    _ => client,
+                }
             }
             Some(Waiter::Resolution(client)) => client,
             Some(Waiter::Internal) => return,
@@ -579,6 +602,7 @@ impl TransactionHost {
                 let limit = if is_quota { Limit::SagaQuota } else { Limit::Sagas };
                 Err(HostError::Overloaded(limit, participant_name(context.state.registry(), service)))
             }
+            Outcome::SagaRefused(why) if is_transaction => Err(HostError::Saga(why)),
             Outcome::SagaRefused(why) => Ok(Response::Saga(Err(why))),
             Outcome::Forgotten => Ok(Response::Resolved),
             Outcome::Failed(failure) => Err(failure.into()),

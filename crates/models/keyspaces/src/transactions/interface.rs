@@ -351,6 +351,10 @@ pub struct Ended {
     pub version: Option<Version>,
     /// Data read, by participant, in the order of the `get` and `scan` operations. Empty after an abort.
     pub answers: Vec<(String, Vec<Found>)>,
+    /// The answers of databases and services as JSON, by participant.
+    pub results: Vec<(String, serde_json::Value)>,
+    /// The saga that has begun with the commit.
+    pub saga: Option<SagaId>,
     /// Times to live of the keys that [`Request::Page`] has read.
     pub ttls: crate::Ttls,
     /// Names of the external participants that may not have applied the commit yet.
@@ -492,6 +496,9 @@ pub enum HostError {
          --state open --service {1}` shows them"
     )]
     Overloaded(Limit, String),
+    /// The orchestrator has refused the saga of a transaction.
+    #[error("the saga was refused, so nothing was done")]
+    Saga(saga::Refusal),
     /// The idempotency key, or the id of the order, belongs to another request.
     #[error("the Idempotency-Key was used for another request, so nothing was done: use a new key")]
     KeyReused,

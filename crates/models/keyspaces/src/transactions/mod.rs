@@ -77,6 +77,9 @@ pub fn participant_name(registry: &Registry, id: NodeId) -> String {
     if id == crate::state::LOCKS {
         return "the locks".into();
     }
+    if id == crate::SagaStart::PARTICIPANT {
+        return "the saga orchestrator".into();
+    }
     let found = participant_names(registry).find(|(other, _)| *other == id);
     found.map_or_else(|| id.to_string(), |(_, name)| name.to_owned())
 }

@@ -10,6 +10,7 @@ use litemap::LiteMap;
 use serde_json::Value;
 use std::time::Duration;
 use synod_protocols::commit::KeyOp;
+use synod_protocols::saga::Plan;
 use synod_protocols::{NodeId, Wire};
 use synod_replica::model::{RANGE_COST_MIN, VALUE_COST_MIN};
 
@@ -38,6 +39,9 @@ pub struct Transaction {
     pub guard: Bytes,
     /// Name of the user or the host that other groups charge for their part of the work. Empty if unknown.
     pub client: String,
+    /// A saga that begins if and only if the transaction commits. It needs the first group and cluster version
+    /// 4, and its [`Label`](crate::Label) has no key.
+    pub saga: Option<Plan>,
 }
 
 impl Transaction {
@@ -52,6 +56,7 @@ impl Transaction {
             former_ids: Vec::new(),
             guard: Bytes::new(),
             client: String::new(),
+            saga: None,
         }
     }
 
@@ -81,8 +86,13 @@ impl Transaction {
         self.key.as_ref().is_some_and(|key| key.order.is_some())
     }
 
-    /// True unless the transaction reads a snapshot, or its only writes are deletions of keys. An order is
-    /// data.
+    /// True if the transaction stores an order or a saga, which the first group keeps.
+    pub(super) fn has_record(&self) -> bool {
+        self.is_order() || self.saga.is_some()
+    }
+
+    /// True unless the transaction reads a snapshot, or its only writes are deletions of keys. Orders and
+    /// sagas are data.
     pub fn adds_data(&self, registry: &Registry) -> bool {
         let mut deletes = false;
         for branch in &self.branches {
@@ -92,7 +102,7 @@ impl Transaction {
             }
             deletes |= ops.iter().any(KeyOp::writes);
         }
-        self.is_order() || !deletes && !self.is_snapshot(registry)
+        self.has_record() || !deletes && !self.is_snapshot(registry)
     }
 
     /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.
@@ -185,7 +195,7 @@ pub(super) fn plan(
     limits: &Limits,
     bytes_max: usize,
 ) -> Result<Planned, HostError> {
-    let is_order = asked.is_order();
+    let has_record = asked.has_record();
     let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
     if timeout.is_zero() {
         return Err(HostError::refused(Problem::Timeout, "the timeout is zero: use at least 1 ms"));
@@ -223,7 +233,7 @@ pub(super) fn plan(
         needs_two_phases |= matches!(kind, Some(ExternalKind::Http { .. }));
         external = external.or(kind.map(|_| participant));
     }
-    if keys.values().all(Vec::is_empty) && others.is_empty() && !is_order {
+    if keys.values().all(Vec::is_empty) && others.is_empty() && !has_record {
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
         return Err(HostError::refused(Problem::Empty, why));
     }
@@ -236,7 +246,7 @@ pub(super) fn plan(
         }
         (Some(_), _) => Route::TwoPhase,
         (None, RouteChoice::TwoPhase) if keys.len() > 1 => Route::TwoPhase,
-        (None, _) if only_reads && guard.is_empty() && !is_order => Route::Snapshot,
+        (None, _) if only_reads && guard.is_empty() && !has_record => Route::Snapshot,
         (None, _) if fits => Route::OneEntry,
         (None, RouteChoice::OneEntry) => {
             let why = format!("the work has more than {bytes_max} bytes: split it");

@@ -69,7 +69,7 @@ impl Request {
         let escaped = |key: &Bytes| String::from_utf8_lossy(key).replace('/', "%2F");
         let (rest, separator) = match keys {
             Keys::One(key) => (format!("/{}", escaped(key)), '?'),
-            Keys::Page { prefix, after, max } => {
+            Keys::Page { prefix, after, max, .. } => {
                 (format!("?prefix={}&start-after={}&limit={max}", escaped(prefix), escaped(after)), '&')
             }
         };

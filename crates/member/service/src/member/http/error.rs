@@ -239,6 +239,7 @@ impl From<HostError> for ApiError {
         };
         let (status, code) = match error {
             HostError::Refused(error) => return error.into(),
+            HostError::Saga(_) => (StatusCode::BAD_REQUEST, ErrorCode::Plan),
             HostError::Fenced => (StatusCode::CONFLICT, ErrorCode::SequencerStale),
             HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader),
             HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NotStarted),

@@ -20,6 +20,24 @@ fn read() -> Value {
 }
 
 #[test]
+fn a_saga_in_a_transaction_needs_the_permissions_of_both() {
+    let (root, ann) = root_and_ann();
+    let bob = root.add_user("bob");
+    root.permit("bob", &[scoped(Scope::Transactions, "", Write), keys("bank", "a", Readwrite)]);
+    let run = |client: &Client, key: &str| {
+        let action = json!({"ops": [{"get": {"key": key}}]});
+        let steps = json!([{"name": "read", "service": "bank", "action": action, "pivot": true}]);
+        client.status("POST /v1/transactions", json!({"branches": [], "saga": {"name": "t", "steps": steps}}))
+    };
+    assert_eq!([run(&ann, "a"), run(&bob, "a")], [403, 403]);
+
+    let cy = root.add_user("cy");
+    let scopes = [Scope::Transactions, Scope::Sagas].map(|scope| scoped(scope, "", Write));
+    root.permit("cy", &[&scopes[..], &[keys("bank", "a", Readwrite)]].concat());
+    assert_eq!([run(&cy, "a"), run(&cy, "b")], [200, 403]);
+}
+
+#[test]
 fn neither_a_reference_nor_a_compensation_leads_out_of_the_permitted_keys() {
     let (_, ann) = root_and_ann();
     let start = |key: Value, compensated: &str| {

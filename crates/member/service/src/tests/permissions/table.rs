@@ -186,6 +186,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/keyspaces/{keyspace}", "", User),
         http("PUT /v1/keyspaces/{keyspace}", json!({"model": "linearizable"}), Root),
         http("GET /v1/keyspaces/{keyspace}/keys", "", one(keys("bank", "", Read))),
+        http("GET /v1/keyspaces/{keyspace}/changes", "", one(keys("bank", "", Read))),
         http("GET /v1/keyspaces/{keyspace}/keys/{key}", "", one(keys("bank", "a", Read))),
         http("PUT /v1/keyspaces/{keyspace}/keys/{key}", json!({"value": "1"}), one(keys("bank", "a", Write))),
         http("DELETE /v1/keyspaces/{keyspace}/keys/{key}", "", one(keys("bank", "a", Write))),

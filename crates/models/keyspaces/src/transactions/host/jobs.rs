@@ -2,7 +2,7 @@
 
 use super::super::interface::{Abort, Ended, HostError, Problem, Proposal, ProposalId, Proposer, Response};
 use super::super::participant_name;
-use super::super::plan::{Planned, Transaction, cost_of, plan};
+use super::super::plan::{Planned, Transaction, cost_of, plan, takes_keys};
 use super::super::queue::{Blocker, Job, Need, Owner, Recipient};
 use super::super::steps::{KeyspaceStep, Next};
 use super::fencing::stale;
@@ -12,8 +12,9 @@ use crate::state::{Assembly, LOCKS, participant_in};
 use crate::transactions::groups::leader::Held;
 use crate::{
     Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Limit, Once, Outcome, Receipt, Route,
-    Version,
+    SagaStart, Version,
 };
+use serde_json::Value;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, ByParticipant, Found, Refusal, TxnId};
 use synod_protocols::log::Ticket;
@@ -45,13 +46,14 @@ impl TransactionHost {
         let at = asked.at;
         let client = asked.client.clone();
         let is_order = asked.is_order();
+        let has_record = asked.has_record();
         let timeout = asked.timeout.min(self.limits.timeout_max);
         let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);
         self.keys.extend(key.as_ref().map(|key| key.id.clone()));
         // A receipt may have to move later, also if there is only one group now.
-        let needs_anchor = !is_order && (key.is_some() || context.state.membership().is_some());
+        let needs_anchor = !has_record && (key.is_some() || context.state.membership().is_some());
         let anchor = needs_anchor.then(|| work.anchor(context.state.registry())).flatten();
         let key = key.map(|key| match is_order {
             true => key,
@@ -176,6 +178,10 @@ impl TransactionHost {
     }
 
     fn start(&mut self, id: Ticket, job: Job, context: &mut Context<'_>) {
+        let saga = match self.saga_for_attempt(&job) {
+            Ok(saga) => saga,
+            Err(error) => return self.fail(job, error, context),
+        };
         match job.work.route {
             Route::Snapshot => {
                 match context.state.read_snapshot(&job.branches(), job.at.unwrap_or(context.state.version()))
@@ -185,8 +191,13 @@ impl TransactionHost {
                 }
             }
             Route::OneEntry => {
-                let command =
-                    self.timed(Command::Execute { branches: job.branches(), once: job.once() }, context);
+                let command = match saga {
+                    Some(start) => {
+                        Command::ExecuteWithSaga { branches: job.branches(), once: job.once(), start }
+                    }
+                    None => Command::Execute { branches: job.branches(), once: job.once() },
+                };
+                let command = self.timed(command, context);
                 let guard = job.work.guard.clone();
                 let cost = job.work.keys.iter().map(|(_, ops)| cost_of(ops)).sum();
                 context.out.proposals.push(Proposal {
@@ -201,6 +212,7 @@ impl TransactionHost {
                 self.inputs.push_back(coordination(
                     id,
                     &job,
+                    saga,
                     job.deadline().since(context.now),
                     context.state,
                 ));
@@ -250,7 +262,9 @@ impl TransactionHost {
             }
             processes::Outcome::Decided { txn, answers, .. } => {
                 self.queue.on_committed(txn, &mut job);
-                let result = Ok(assembly_of(&job).assemble(answers.into_iter().collect()));
+                let mut answers = assembly_of(&job).assemble(answers.into_iter().collect());
+                answers.extend(self.saga_of(&job).map(SagaStart::answer));
+                let result = Ok(answers);
                 let Ok(version) = context.state.decided_version(txn) else {
                     return self.fail(job, HostError::UnknownOutcome, context);
                 };
@@ -399,6 +413,9 @@ impl TransactionHost {
             return self.fail(job, HostError::refused(Problem::KeyspaceUnknown, why), context);
         }
         order.result.clear();
+        if let Owner::Client { recipient: Recipient::Client(client), .. } = job.owner {
+            self.settle_saga(client, true);
+        }
 
         let timeout = job.deadline().since(context.now).max(REFUSAL_TIMEOUT_MIN);
         let work = job.work.conditions(context.state.registry());
@@ -444,7 +461,10 @@ impl TransactionHost {
                 let error =
                     job.routing.forwarded.filter(|_| !is_final).map_or(error, HostError::UnknownInGroup);
                 match recipient {
-                    Recipient::Client(ticket) => context.reply(ticket, Err(error)),
+                    Recipient::Client(ticket) => {
+                        self.settle_saga(ticket, error != HostError::UnknownOutcome);
+                        context.reply(ticket, Err(error));
+                    }
                     Recipient::Group(group, id) => self.answer((group, id), Err(error), context),
                 }
             }
@@ -468,6 +488,7 @@ impl TransactionHost {
         unacknowledged: Vec<String>,
         context: &mut Context<'_>,
     ) {
+        self.settle_saga(ticket, true);
         if matches!(outcome.result, Err(AbortReason::No { participant: LOCKS, .. })) {
             return context.reply(ticket, Err(HostError::Fenced));
         }
@@ -486,15 +507,19 @@ impl TransactionHost {
         context: &Context<'_>,
     ) -> Ended {
         let Outcome { txn, route, version, result } = outcome;
-        let (answers, abort) = match result {
+        let (mut answers, abort) = match result {
             Ok(answers) => (answers, None),
             Err(reason) => (Vec::new(), Some(Abort { why: explain(&reason, timeout, context), reason })),
         };
+        let saga = SagaStart::take_answer(&mut answers);
         let answers = answers.into_iter().map(|(id, read)| {
             // A participant with another encoding has returned a single value.
             let found = Vec::from_bytes(read.clone()).unwrap_or_else(|_| vec![Found::Value { value: read }]);
             (participant_name(context.state.registry(), id), found)
         });
+        let answers = Vec::from_iter(answers);
+        let opaque = answers.iter().filter(|(name, _)| !takes_keys(context.state.registry(), name));
+        let results = opaque.map(|(name, found)| (name.clone(), result_in(found))).collect();
         // An outcome without an id must get the same one in every group.
         let first = context.state.membership().and_then(|it| it.layout.group(GroupId::FIRST));
         let coordinator = first.map_or(self.coordinator_id(), |first| first.coordinator);
@@ -504,11 +529,23 @@ impl TransactionHost {
             route,
             version: (route != Route::TwoPhase || context.state.membership().is_some() && version.0 > 0)
                 .then_some(version),
-            answers: answers.collect(),
+            answers,
+            results,
+            saga,
             ttls: Vec::new(),
             unacknowledged: Vec::new(),
             index: context.applied,
         }
+    }
+}
+
+/// Returns the answer of a database or a service: its JSON, or else its text. An empty one is null.
+fn result_in(found: &[Found]) -> Value {
+    match found {
+        [Found::Value { value }] if !value.is_empty() => {
+            serde_json::from_slice(value).unwrap_or_else(|_| String::from_utf8_lossy(value).into())
+        }
+        _ => Value::Null,
     }
 }
 
@@ -517,7 +554,13 @@ fn assembly_of(job: &Job) -> Assembly {
 }
 
 /// Returns the request that lets the coordinator run a job.
-fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces) -> processes::Input {
+fn coordination(
+    ticket: Ticket,
+    job: &Job,
+    saga: Option<SagaStart>,
+    timeout: Duration,
+    state: &Keyspaces,
+) -> processes::Input {
     let divided = job.routing.divided.as_ref().zip(state.membership());
     let is_whole = |id: &NodeId| divided.is_none_or(|((_, parts), _)| !parts.assembly.covers(*id));
     let keys = job.work.keys.iter().filter(|(id, _)| is_whole(id)).map(|(id, ops)| (*id, ops.to_bytes()));
@@ -533,8 +576,11 @@ fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces)
     if !job.work.guard.is_empty() {
         branches.insert(LOCKS, job.work.guard.clone());
     }
-    let once = Some(job.once()).filter(|once| *once != Once::Untracked);
-    let receipt = once.map(|once| (once, assembly_of(job)).to_bytes());
+    let receipt = match (job.once(), saga) {
+        (Once::Untracked, None) => None,
+        (once, None) => Some((once, assembly_of(job)).to_bytes()),
+        (once, Some(start)) => Some(((once, assembly_of(job)), start).to_bytes()),
+    };
     // Only a decision of the coordinator has a version for all groups.
     match receipt.is_some() || job.work.needs_two_phases || divided.is_some() {
         true => processes::Input::RunInTwoPhases { ticket, branches, timeout, receipt },

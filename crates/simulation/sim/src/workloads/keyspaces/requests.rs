@@ -198,7 +198,7 @@ pub(super) fn reread(rng: &mut Rng, snapshots: &[Snapshot]) -> Option<Operation>
     let first = rng.below(snapshot.pairs.len() as u64 + 1) as usize;
     let max = rng.between(1, 20) as usize;
     let after = first.checked_sub(1).map(|last| snapshot.pairs[last].0.clone()).unwrap_or_default();
-    let keys = Keys::Page { prefix: Bytes::new(), after, max };
+    let keys = Keys::Page { prefix: Bytes::new(), after, max, since: None };
     let at = Some(snapshot.version);
     let keyspace = KEYSPACES[snapshot.keyspace].0;
     let mut request = Request::read(keyspace, &keys, at);
@@ -243,7 +243,7 @@ pub(super) fn saga(site: usize, number: usize, must_fail: bool) -> Operation {
 
 /// Returns the page that contains all keys of a keyspace.
 pub(super) fn everything() -> Keys {
-    Keys::Page { prefix: Bytes::new(), after: Bytes::new(), max: PAGE_MAX }
+    Keys::Page { prefix: Bytes::new(), after: Bytes::new(), max: PAGE_MAX, since: None }
 }
 
 fn update_key(number: usize) -> Keys {

@@ -46,7 +46,12 @@ pub(super) fn read(ops: &Ops) -> Request {
         [(name, KeyOp::Get { key })] => Request::read(name, &Keys::One(key.clone().into()), None),
         [(name, KeyOp::Scan { prefix, after, limit })] => Request::read(
             name,
-            &Keys::Page { prefix: prefix.clone().into(), after: after.clone().into(), max: *limit as usize },
+            &Keys::Page {
+                prefix: prefix.clone().into(),
+                after: after.clone().into(),
+                max: *limit as usize,
+                since: None,
+            },
             None,
         ),
         _ => Request::run(&transaction(ops)),

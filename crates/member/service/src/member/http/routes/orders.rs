@@ -98,7 +98,8 @@ fn describe(cx: &mut Context<'_, '_>, stored: Option<StoredReceipt>) -> Handled<
     let result = result_of(&stored);
     match stored.receipt {
         Receipt::Transaction { outcome } => cx.coordinate(requests::replay(outcome)).map(|_, response| {
-            Ok(api::Order { transaction: Some(describe_outcome(response?, result)), ..order })
+            let outcome = describe_outcome(response?, result);
+            Ok(api::Order { saga: outcome.saga.clone(), transaction: Some(outcome), ..order })
         }),
         Receipt::Saga { saga } => done(api::Order { saga: Some(saga.to_string()), ..order }),
         Receipt::OtherRequest => Err(unreadable("an order has no outcome").into()),
@@ -231,6 +232,7 @@ fn find(cx: &Context<'_, '_>, id: &str) -> Result<Option<(Bytes, StoredReceipt)>
 fn may_read(cx: &Context<'_, '_>, receipt: &Receipt) -> Result<bool, ApiError> {
     let registry = cx.state().registry();
     let mut participants = participants_of(cx, receipt)?;
+    participants.retain(|id| *id != synod_keyspaces::SagaStart::PARTICIPANT);
     // The result of a function that has only read can stem from any keyspace.
     if participants.is_empty() {
         let is_on_log = |id: &NodeId| registry.keyspace_on_log(KeyspaceId(id.0)).is_some();

@@ -1,7 +1,7 @@
 //! Transactions: atomic operations on one or several participants.
 
-use super::orders;
 use super::prelude::*;
+use super::{orders, sagas};
 use crate::member::transactions::{ParticipantQuery, QueryError, registration, service_work};
 use crate::member::{self, Notice};
 use bytes::Bytes;
@@ -45,7 +45,8 @@ routes!(
     /// All operations take effect, or none. A transaction on keyspaces of this cluster is one log entry, or
     /// reads a snapshot. Otherwise it uses two-phase commit. It waits for locks until its timeout. An aborted
     /// transaction also returns 200. A commit returns once its participants have acknowledged it, or names
-    /// the slow ones after a second. If its `order` exists, the response is that of the first request.
+    /// the slow ones after a second. If its `order` exists, the response is that of the first request. With a
+    /// `saga`, it also needs the permissions for starting that.
     #[route(
         "POST /v1/transactions",
         Access::Write(Scope::Transactions),
@@ -56,7 +57,7 @@ routes!(
         example_status(404)
     )]
     fn run(cx: &mut Context<'_, '_>, body: &TransactionRequest) -> Handled<TransactionOutcome> {
-        let transaction = Transaction {
+        let mut transaction = Transaction {
             branches: body.branches.iter().map(|it| permitted_branch(cx, it)).collect::<Result<_, _>>()?,
             route: match body.route {
                 api::RouteChoice::Auto => RouteChoice::Auto,
@@ -69,7 +70,9 @@ routes!(
             former_ids: cx.former_ids()?,
             guard: cx.guard()?,
             client: cx.client().to_string(),
+            saga: None,
         };
+        transaction.saga = sagas::plan_in_transaction(cx, body, transaction.key.as_ref())?;
         let order = transaction.key.as_ref().filter(|_| transaction.is_order()).map(|key| key.id.clone());
         let stored_order = move |cx: &Context<'_, '_>| {
             order.as_ref().map_or(Ok(None), |id| cx.state().keyspaces().stored_receipt(id))
@@ -82,7 +85,10 @@ routes!(
         body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));
         let is_order = transaction.is_order();
         cx.coordinate(requests::run(transaction)).map(move |cx, response| {
-            let ended = response.map_err(|error| orders::failure(error, is_order))?;
+            let ended = response.map_err(|error| match error {
+                HostError::Saga(refusal) => sagas::failure(refusal),
+                error => orders::failure(error, is_order),
+            })?;
             if let Some(abort) = ended.abort.as_ref().filter(|it| it.refusal() == Some(&Refusal::TooMuch)) {
                 cx.notify(Notice::Limit { name: Limit::Fixed.name(), message: abort.why.clone() });
             }
@@ -203,11 +209,12 @@ pub(super) fn version(text: &str) -> Result<Version, ApiError> {
     text.parse().map(Version).map_err(invalid)
 }
 
-/// A request without a valid body stays here, to be decoded or refused. Orders are in the first group.
+/// A request without a valid body stays here, to be decoded or refused. Orders and sagas are in the first
+/// group.
 fn has_participants(cx: &member::Context<'_>, request: &member::http::Request) -> bool {
     let Ok(body) = request.body::<TransactionRequest>() else { return true };
     let is_known = |branch: &api::Branch| cx.state().registry().keyspace(&branch.participant).is_some();
-    body.order.is_none() && body.branches.iter().all(is_known)
+    body.order.is_none() && body.saga.is_none() && body.branches.iter().all(is_known)
 }
 
 fn permitted_branch(
@@ -298,7 +305,7 @@ fn unknown(txn: TxnId, unreachable: &[UnreachableDatabase]) -> ApiError {
 
 pub(super) fn describe_outcome(ended: Ended, result: Option<Value>) -> TransactionOutcome {
     let decision = in_api(ended.decision());
-    let Ended { txn, abort, route, version, answers, unacknowledged, .. } = ended;
+    let Ended { txn, abort, route, version, answers, results, saga, unacknowledged, .. } = ended;
     TransactionOutcome {
         transaction: txn.to_string(),
         decision,
@@ -307,6 +314,8 @@ pub(super) fn describe_outcome(ended: Ended, result: Option<Value>) -> Transacti
             .into_iter()
             .map(|(name, found)| (name, found.into_iter().map(describe_found).collect()))
             .collect(),
+        results: results.into_iter().collect(),
+        saga: saga.map(|saga| saga.to_string()),
         version: version.filter(|_| abort.is_none()).map(|version| version.to_string()),
         code: abort.as_ref().map(|abort| in_api(abort.code())),
         retry: abort.as_ref().map(Abort::should_retry),

@@ -13,7 +13,17 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Waits until the keys may have changed since the version in the request, if it has one.
 pub(super) fn wait(cx: &mut Context<'_, '_>, target: &Target, keys: Keys<'_>) -> Handled<()> {
     let Some(watched) = requested(cx, target, keys)? else { return done(()) };
-    let wait = cx.query(&WAIT).map_or(Ok(WAIT_DEFAULT), super::super::sagas::parse_wait)?;
+    wait_for(cx, target, watched)?.map(|_, _| Ok(()))
+}
+
+/// Returns the time for which the request may wait.
+pub(super) fn duration(cx: &Context<'_, '_>) -> Result<Duration, ApiError> {
+    cx.query(&WAIT).map_or(Ok(WAIT_DEFAULT), super::super::sagas::parse_wait)
+}
+
+/// Waits until the keys may have changed. The result is false if the time has passed without a change.
+pub(super) fn wait_for(cx: &mut Context<'_, '_>, target: &Target, watched: Watched) -> Handled<bool> {
+    let wait = duration(cx)?;
     // The read needs both, and must not begin again after its wait.
     if cx.state().keyspaces().is_divided(watched.space) {
         cx.require_leader()?;
@@ -26,18 +36,19 @@ pub(super) fn wait(cx: &mut Context<'_, '_>, target: &Target, keys: Keys<'_>) ->
     // A member without a leader sees no changes. Its read fails, so that the client tries another one.
     let leader = cx.conditions.leader;
     if leader.is_none() && target.level == Model::Linearizable {
-        return done(());
+        return done(true);
     }
     watches::begin(cx, watched)?;
     Ok(Wait::new(move |cx| {
         let is_current = cx.conditions.leader == leader && !cx.conditions.is_draining;
         let has_stalled = cx.services.health.is_stalled() && !was_stalled;
-        if is_current && !has_stalled && watches::is_waiting(cx) {
+        let is_quiet = is_current && !has_stalled && watches::is_waiting(cx);
+        if is_quiet {
             cx.wake_on_leader_change();
             ready!(cx.until(deadline));
         }
         watches::end(cx);
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(!is_quiet))
     }))
 }
 
@@ -56,10 +67,18 @@ fn requested(cx: &Context<'_, '_>, target: &Target, keys: Keys<'_>) -> Result<Op
     };
     let since =
         since.map_err(|_| invalid("`since` is invalid: send the field `version` of an earlier read"))?;
+    watched(cx, target, keys, since).map(Some)
+}
 
+pub(super) fn watched(
+    cx: &Context<'_, '_>,
+    target: &Target,
+    keys: Keys<'_>,
+    since: Version,
+) -> Result<Watched, ApiError> {
     let (Keys::One(key) | Keys::Prefix(key)) = keys;
     cx.config.transactions.limits.check_key(key, false)?;
     let key = String::from_utf8(key.to_vec())
         .map_err(|_| bad_request(ErrorCode::Key, "the key or the prefix is not UTF-8: send text"))?;
-    Ok(Some(Watched { space: target.space.id, key, is_prefix: matches!(keys, Keys::Prefix(_)), since }))
+    Ok(Watched { space: target.space.id, key, is_prefix: matches!(keys, Keys::Prefix(_)), since })
 }

@@ -14,7 +14,7 @@ use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Session, to_text};
 use synod_keyspaces::transactions::{Abort, Branch, HostError, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
-use synod_keyspaces::{Keyspace, Limit, Model, Pager, Ttls, Version};
+use synod_keyspaces::{Entries, Keyspace, Limit, Model, Pager, Ttls, Version};
 use synod_protocols::Wire;
 use synod_protocols::commit::{Found, Item, KeyOp, Refusal};
 use synod_protocols::log::Index;
@@ -23,13 +23,13 @@ use synod_protocols::log::Index;
 const RANGES_PAGE_BYTES: usize = synod_keyspaces::LIST_BYTES_MAX / 4;
 
 /// The keys that a read has found.
-struct Snapshot {
-    pairs: Vec<(Bytes, Item)>,
+pub(super) struct Snapshot {
+    pub(super) pairs: Entries,
     /// True if a page was ended without knowing that it is the last one.
-    may_continue: bool,
-    version: Version,
+    pub(super) may_continue: bool,
+    pub(super) version: Version,
     /// The session's next token, if the cluster has a secret.
-    token: Option<String>,
+    pub(super) token: Option<String>,
 }
 
 impl Snapshot {
@@ -44,7 +44,7 @@ impl Snapshot {
         let ttls = BTreeMap::from_iter(ttls);
         let with_ttl = |(key, value): (Bytes, Bytes)| {
             let ttl = ttls.get(&key).copied();
-            (key, Item { value, ttl })
+            (key, Some(Item { value, ttl }))
         };
         Snapshot { pairs: pairs.into_iter().map(with_ttl).collect(), may_continue, version, token }
     }
@@ -57,7 +57,7 @@ pub(super) fn read(cx: &mut Context<'_, '_>, target: Target, key: Bytes) -> Hand
     read_keys(cx, target, Keys::One(key.clone()), at)?.map(
         move |cx, Snapshot { mut pairs, version, token, .. }| {
             Ok(KeyRead {
-                entry: entry(key, pairs.pop().map(|(_, item)| item)),
+                entry: entry(key, pairs.pop().and_then(|(_, item)| item)),
                 consistency: in_api(level),
                 version: public_version(level, version),
                 session: continue_session(cx, token),
@@ -70,14 +70,14 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
     refuse_reserved(&list.prefix)?;
     let level = target.level;
     let (at, after) = position(requested_version(cx, level)?, &list)?;
-    let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1 };
+    let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1, since: None };
     read_keys(cx, target, page, at)?.map(move |cx, Snapshot { mut pairs, may_continue, version, token }| {
         // A group omits keys only after the pair that exceeds the size of a page, so this leaves no gaps.
-        let more = list.truncate(&mut pairs, |(key, item)| key.len() + item.value.len()) || may_continue;
+        let more = list.truncate(&mut pairs, size_of_pair) || may_continue;
         Ok(KeyPage {
             more,
             next: pairs.last().filter(|_| more).map(|(last, _)| to_text(&(version, last.clone()).to_bytes())),
-            keys: pairs.into_iter().map(|(key, item)| entry(key, Some(item))).collect(),
+            keys: pairs.into_iter().map(|(key, item)| entry(key, item)).collect(),
             consistency: in_api(level),
             version: public_version(level, version),
             session: continue_session(cx, token),
@@ -128,7 +128,7 @@ fn run(
     })
 }
 
-fn read_keys(
+pub(super) fn read_keys(
     cx: &mut Context<'_, '_>,
     Target { space, level }: Target,
     keys: Keys,
@@ -172,7 +172,7 @@ fn read_locally(
                 Progress::Wait { index, until, .. } => _ = ready!(catch_up(cx, index, until)),
                 Progress::Done { pairs, index, version } => {
                     // Without room, the pairs are dropped, and read again later.
-                    bytes = pairs.iter().map(|(key, item)| key.len() + item.value.len()).sum();
+                    bytes = pairs.iter().map(size_of_pair).sum();
                     ready!(cx.hold_response(bytes));
                     return Poll::Ready(Ok(Snapshot {
                         pairs,
@@ -198,7 +198,11 @@ fn read_ranges(
     let text = |bytes: Bytes| String::from_utf8(bytes.into()).map_err(invalid);
     let op = match keys {
         Keys::One(key) => KeyOp::Get { key: text(key)? },
-        Keys::Page { prefix, after, max } => {
+        Keys::Page { since: Some(since), .. } => {
+            // Other groups do not list their changes.
+            return Err(read_failure(&space, ReadError::TooOld(since)).into());
+        }
+        Keys::Page { prefix, after, max, since: None } => {
             KeyOp::Scan { prefix: text(prefix)?, after: text(after)?, limit: max as u64 }
         }
     };
@@ -252,7 +256,11 @@ fn open_session(cx: &Context<'_, '_>, space: Keyspace, level: Model) -> Handled<
     }))
 }
 
-fn entry(key: Bytes, item: Option<Item>) -> Entry {
+pub(super) fn size_of_pair((key, item): &(Bytes, Option<Item>)) -> usize {
+    key.len() + item.as_ref().map_or(0, |item| item.value.len())
+}
+
+pub(super) fn entry(key: Bytes, item: Option<Item>) -> Entry {
     Entry {
         key: key.into(),
         ttl_ms: item.as_ref().and_then(|item| item.ttl).map(millis),
@@ -290,7 +298,7 @@ fn requested_version(cx: &Context<'_, '_>, level: Model) -> Result<Option<Versio
     cx.query(&AT).map(transactions::version).transpose()
 }
 
-fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
+pub(super) fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
     let why = || "keys that begin with a zero byte are reserved: choose another key".to_owned();
     if key.first() == Some(&0) { Err(bad_request(ErrorCode::Key, why())) } else { Ok(()) }
 }

@@ -1,9 +1,11 @@
 //! Reads and writes of keys, at the requested consistency level.
 //!
 //! This file checks requests. [`log`] executes them for keyspaces on the replicated log, and [`weak`] for
-//! causal and eventual keyspaces. [`changes`] delays a read until its keys change.
+//! causal and eventual keyspaces. [`changes`] delays a read until its keys change, and [`follow`] lists
+//! those changes.
 
 mod changes;
+mod follow;
 mod log;
 pub(super) mod weak;
 mod write;
@@ -17,10 +19,13 @@ use crate::member::http::{HostCall, KeyOperation, KeyRequest, Request};
 use crate::member::{self, Effect};
 use bytes::Bytes;
 use synod_api::header;
-use synod_api::keyspaces::{self as api, Batch, Consistency, KeyPage, KeyRead, Write, Written};
+use synod_api::keyspaces::{self as api, Batch, Consistency, KeyChanges, KeyPage, KeyRead, Write, Written};
 use synod_auth::PermissionType;
 use synod_keyspaces::{Keyspace, LIST_BYTES_MAX, Model, session};
 use synod_protocols::weak::Kind;
+
+/// Maximum number of keys in a page of changes.
+const CHANGES_MAX: usize = 1_000;
 
 const KEY: Parameter = Parameter::path("key", "The key, percent-encoded, 1 to 4,096 bytes long.", "greeting");
 const PREFIX: Parameter =
@@ -41,6 +46,8 @@ const WAIT: Parameter = Parameter::query(
     "wait",
     "With `since`: maximum time to wait, such as 500ms. By default 30s, at most 1m.",
 );
+const CHANGES_WAIT: Parameter =
+    Parameter::query("wait", "Maximum time to wait for a change, such as 500ms. By default 30s, at most 1m.");
 const CONTEXT: Parameter = Parameter::query("context", "Field `context` of an earlier read.");
 const KIND: Parameter = Parameter::query(
     "kind",
@@ -167,9 +174,29 @@ routes!(
         });
         page?.map(|cx, page| permit_read(cx).map(|()| page))
     }
+
+    /// Follow the changes of keys
+    ///
+    /// For a linearizable or sequential keyspace. The first pages list all keys. Send each response's `next` as
+    /// `after`, with the same prefix. After the last page, the request waits until keys may have changed, and
+    /// returns only those. If they are not known, `reset` is true and the list begins again.
+    #[route(
+        "GET /v1/keyspaces/{keyspace}/changes",
+        Access::Read(Scope::Keyspace),
+        any_group(has_keyspace),
+        parameters(&[KEYSPACE, PREFIX, AFTER, CHANGES_WAIT, LEVEL, LEVEL_HEADER, SESSION]),
+        example_status(400)
+    )]
+    fn list_changes(cx: &mut Context<'_, '_>) -> Handled<KeyChanges> {
+        permit_read(cx)?;
+        let target = Target::of(cx)?;
+        let list = List { limit: CHANGES_MAX, ..List::of(cx, &target)? };
+        follow::next_page(cx, target, list)?.map(|cx, page| permit_read(cx).map(|()| page))
+    }
 );
 
 /// The keyspace of a request, with the consistency level that it asks for.
+#[derive(Clone)]
 struct Target {
     space: Keyspace,
     level: Model,
@@ -220,6 +247,7 @@ impl Target {
 }
 
 /// Parameters of a list request.
+#[derive(Clone)]
 struct List {
     prefix: Bytes,
     limit: usize,

@@ -1,8 +1,11 @@
 //! Sagas: sequences of steps, each with a compensation that undoes it.
 
 mod fingerprint;
+mod in_transaction;
 mod plan;
 mod status;
+
+pub(super) use in_transaction::plan_in_transaction;
 
 use super::orders;
 use super::prelude::*;
@@ -325,7 +328,7 @@ fn unknown(saga: SagaId) -> ApiError {
     )
 }
 
-fn failure(refusal: Refusal) -> ApiError {
+pub(super) fn failure(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Plan(why) => ApiError::new(
             StatusCode::BAD_REQUEST,
