@@ -6,6 +6,7 @@ from ._client import AsyncClient
 from ._errors import Aborted, Error, LockLost, NotApplied, OrderReused, OutcomeUnknown, Refused, Unavailable
 from ._keyspace import AsyncKeyspace, Siblings
 from ._lock import AsyncLock, Holder
+from ._pending import Pending
 from ._saga import Reference, Saga, add, delete, expect, get, output, post, put
 from ._saga_status import SagaStatus, StepError
 from ._session import Consistency
@@ -30,6 +31,7 @@ __all__ = [
     "NotApplied",
     "OrderReused",
     "OutcomeUnknown",
+    "Pending",
     "Reference",
     "Refused",
     "Response",

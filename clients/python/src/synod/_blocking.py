@@ -42,8 +42,8 @@ def iterating(
     return delegate(method, BlockingIterator)
 
 
-def immediate(method: Callable[Concatenate[Any, P], None]) -> Callable[Concatenate[Any, P], None]:
-    return delegate(method, lambda _: None)
+def immediate(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    return delegate(method, lambda result: result)
 
 
 class BlockingIterator(Iterator[T]):
@@ -109,10 +109,13 @@ class Transaction:
         return Transaction(self._inner.keyspace(name))
 
     get = blocking(AsyncTransaction.get)
+    get_many = blocking(AsyncTransaction.get_many)
     scan = blocking(AsyncTransaction.scan)
     put = immediate(AsyncTransaction.put)
     delete = immediate(AsyncTransaction.delete)
+    add = immediate(AsyncTransaction.add)
     enlist = immediate(AsyncTransaction.enlist)
+    start_saga = immediate(AsyncTransaction.start_saga)
 
 
 class Lock:

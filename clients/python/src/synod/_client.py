@@ -22,7 +22,7 @@ from ._session import DEFAULT_KEYSPACE, Consistency, Session
 from ._text import Value, encode, milliseconds, present, segment
 from ._transaction import AsyncTransaction, Call
 from ._transport import Effect, Request, Transport
-from ._watch import AsyncWatch
+from ._watch import AsyncWatch, Reread
 
 T = TypeVar("T")
 
@@ -250,7 +250,9 @@ class AsyncClient(AsyncKeys):
         It raises `TimeoutError` after `timeout` seconds without a change.
         """
         read = functools.partial(read_holders, self._transport, name)
-        return AsyncWatch(self._transport, read, Request("GET", lock_path(name)), timeout)
+        return AsyncWatch(
+            self._transport, Reread(self._transport, read, Request("GET", lock_path(name))), timeout
+        )
 
     async def check_sequencer(self, sequencer: str) -> bool:
         """True if the holder with this sequencer still has its lock."""

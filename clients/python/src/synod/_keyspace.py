@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ._errors import Refused
 from ._session import Session
 from ._text import Value, checked_limit, checked_name, decode, encode, milliseconds
-from ._watch import AsyncWatch
+from ._watch import AsyncWatch, Mirror, Reread
 
 
 class AsyncKeys:
@@ -74,16 +74,21 @@ class AsyncKeys:
             found = await session.call(session.key_request(key), deadline)
             return decode(found["value"]), found.get("version")
 
-        return AsyncWatch(session.transport, read, session.key_request(key), timeout)
+        return AsyncWatch(
+            session.transport, Reread(session.transport, read, session.key_request(key)), timeout
+        )
 
     def watch_prefix(
         self, prefix: str, *, limit: int | None = None, timeout: float | None = None
     ) -> AsyncWatch[dict[str, bytes]]:
         """Yields the keys with a prefix, or the first `limit` of them, now and whenever they have changed.
 
-        Each change reads all of them again. It raises `TimeoutError` after `timeout` seconds without one.
+        Only the changes are transferred, unless there is a `limit`: then those keys are read again. It raises
+        `TimeoutError` after `timeout` seconds without a change.
         """
         session = self._session()
+        if limit is None:
+            return AsyncWatch(session.transport, Mirror(session, checked_name(prefix)), timeout)
         keys_max = checked_limit(limit)
         if keys_max == 0:
             raise ValueError("The watch would never see a change. Use a limit of at least 1.")
@@ -93,7 +98,8 @@ class AsyncKeys:
             _, version = pages[0]
             return {key: value for page, _ in pages for key, value in page.items()}, version
 
-        return AsyncWatch(session.transport, read, session.page_request(checked_name(prefix), 1), timeout)
+        poll = session.page_request(checked_name(prefix), 1)
+        return AsyncWatch(session.transport, Reread(session.transport, read, poll), timeout)
 
 
 @dataclass(frozen=True)

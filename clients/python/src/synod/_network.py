@@ -16,15 +16,16 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
+import weakref
+from collections.abc import Coroutine, Hashable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 import httpcore2
 
+from ._admission import Lane
 from ._cancellation import cancellable, uninterrupted
-from ._errors import Unavailable
 
 T = TypeVar("T")
 Connection = TypeVar("Connection", httpcore2.HTTPConnection, httpcore2.AsyncHTTPConnection)
@@ -34,8 +35,6 @@ Process = tuple[int, int]
 CONNECT_TIMEOUT = 2.0
 # Number of idle connections that are kept to each member. Additional ones are closed after their request.
 IDLE_MAX = 64
-# Number of concurrent requests of one event loop, apart from long polls. Additional ones wait.
-CONCURRENT_MAX = 64
 # Seconds after which an idle connection is replaced, because a firewall may have forgotten it.
 IDLE_TIMEOUT = 60.0
 # Size above which a response counts as lost, in bytes.
@@ -49,11 +48,13 @@ forks = 0
 
 
 class Network(Protocol):
-    def admission(self, deadline: float) -> AbstractAsyncContextManager[None]:
-        """Waits until another request may run. Raises `Unavailable` at the deadline."""
+    def admission(self, lane: Hashable, deadline: float) -> AbstractAsyncContextManager[None]:
+        """Waits until another request in this lane may run. Raises `Unavailable` at the deadline."""
 
-    async def exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
-        """Returns the status and the body of the response."""
+    async def exchange(
+        self, request: httpcore2.Request, deadline: float, silence: float
+    ) -> tuple[int, bytes]:
+        """Returns the status and the body of the response, which may pause for `silence` seconds."""
 
     async def resolve(self, host: str) -> list[str]:
         """Returns an address for each server with this name. The list is empty after an error."""
@@ -72,18 +73,20 @@ class BlockingNetwork:
         self._tls = tls
         self._pools: dict[Process, Pool[httpcore2.HTTPConnection]] = {}
 
-    def admission(self, deadline: float) -> AbstractAsyncContextManager[None]:
+    def admission(self, lane: Hashable, deadline: float) -> AbstractAsyncContextManager[None]:
         # The number of threads is the limit.
         return contextlib.nullcontext()
 
-    async def exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
+    async def exchange(
+        self, request: httpcore2.Request, deadline: float, silence: float
+    ) -> tuple[int, bytes]:
         origin = request.url.origin
         pool = self._own_pool()
         while (connection := pool.take(origin)) and connection.has_expired():
             connection.close()
         connection = connection or httpcore2.HTTPConnection(origin, self._tls, IDLE_TIMEOUT)
 
-        request.extensions = {**request.extensions, "timeout": Timeouts(deadline)}
+        request.extensions = {**request.extensions, "timeout": Timeouts(deadline, silence)}
         body = bytearray()
         try:
             with contextlib.closing(connection.handle_request(request)) as response:
@@ -122,31 +125,26 @@ class AsyncNetwork:
         self._tls = tls
         self._pools: dict[tuple[Process, asyncio.AbstractEventLoop], AsyncPool] = {}
 
-    @contextlib.asynccontextmanager
-    async def admission(self, deadline: float) -> AsyncIterator[None]:
-        slots = self._own_pool().slots
-        try:
-            async with asyncio.timeout(max(0, deadline - now())):
-                await slots.acquire()
-        except TimeoutError:
-            raise Unavailable("Other calls have used all connections until the deadline.") from None
-        try:
-            yield
-        finally:
-            slots.release()
+    def admission(self, lane: Hashable, deadline: float) -> AbstractAsyncContextManager[None]:
+        lanes = self._own_pool().lanes
+        return (lanes.get(lane) or lanes.setdefault(lane, Lane())).enter(deadline - now())
 
-    async def exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
+    async def exchange(
+        self, request: httpcore2.Request, deadline: float, silence: float
+    ) -> tuple[int, bytes]:
         with cancellable():
-            return await self._exchange(request, deadline)
+            return await self._exchange(request, deadline, silence)
 
-    async def _exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
+    async def _exchange(
+        self, request: httpcore2.Request, deadline: float, silence: float
+    ) -> tuple[int, bytes]:
         origin = request.url.origin
         pool = self._own_pool()
         while (connection := pool.take(origin)) and connection.has_expired():
             await connection.aclose()
         connection = connection or httpcore2.AsyncHTTPConnection(origin, self._tls, IDLE_TIMEOUT)
 
-        request.extensions = {**request.extensions, "timeout": Timeouts(deadline)}
+        request.extensions = {**request.extensions, "timeout": Timeouts(deadline, silence)}
         body = bytearray()
         try:
             async with contextlib.aclosing(await connection.handle_async_request(request)) as response:
@@ -253,7 +251,7 @@ class Pool(Generic[Connection]):
 class AsyncPool(Pool[httpcore2.AsyncHTTPConnection]):
     def __init__(self) -> None:
         super().__init__()
-        self.slots = asyncio.Semaphore(CONCURRENT_MAX)
+        self.lanes = weakref.WeakValueDictionary[Hashable, Lane]()
 
 
 @dataclass
@@ -261,10 +259,11 @@ class Timeouts(Mapping[str, float]):
     """Timeouts of a request's phases. Each one gets the time that is left when it begins."""
 
     deadline: float
+    silence: float
 
     def __getitem__(self, phase: str) -> float:
         left = max(0.001, self.deadline - now())
-        return min(left, CONNECT_TIMEOUT) if phase == "connect" else left
+        return min(left, CONNECT_TIMEOUT if phase == "connect" else self.silence)
 
     def __iter__(self) -> Iterator[str]:
         return iter(("connect", "write", "read"))

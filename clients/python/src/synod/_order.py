@@ -99,20 +99,3 @@ def encode_fingerprint(fingerprint: object) -> str:
     except TypeError as error:
         raise TypeError(f"The fingerprint is invalid ({error}). Use a string, bytes or JSON.") from None
     return hashlib.sha256(data).hexdigest()
-
-
-def checked_result(result: object) -> object:
-    """Returns the result of an order's function, unless a later call would get a different one."""
-
-    def parse_integer(digits: str) -> int | None:
-        return int(digits) if -(2**63) <= int(digits) < 2**64 else None
-
-    try:
-        if json.loads(json.dumps(result, allow_nan=False), parse_int=parse_integer) == result:
-            return result
-    except (TypeError, ValueError):
-        pass
-    raise TypeError(
-        f"Nothing was written, because an order stores its result as JSON, which changes {result!r:.80}. "
-        "Return only None, booleans, 64-bit numbers, strings, lists, and dictionaries with string keys."
-    )

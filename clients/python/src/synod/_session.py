@@ -1,12 +1,13 @@
 """Requests to one keyspace, with a session token."""
 
+import contextlib
 import uuid
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Literal
 
 from ._errors import Refused, Unavailable
 from ._network import now, process
-from ._text import decode, decode_key, segment
+from ._text import decode, decode_key, milliseconds, segment
 from ._transport import Effect, Request, Transport
 
 Consistency = Literal["linearizable", "sequential", "causal", "eventual"]
@@ -33,6 +34,7 @@ class Session:
         self.keyspace = keyspace
         self.token = token
         self._path = f"/v1/keyspaces/{segment(keyspace)}/keys"
+        self._changes_path = f"/v1/keyspaces/{segment(keyspace)}/changes"
         self._consistency = consistency
         self._sequencer = sequencer
         self._is_weak = False
@@ -70,6 +72,30 @@ class Session:
             limit -= len(registers)
             after = page["next"]
 
+    async def changes(self, prefix: str, after: str | None, wait: float, deadline: float) -> Any:
+        """Returns a page of changes. Other calls of the session continue while it waits for one."""
+
+        def request(wait: float) -> Request:
+            query = {"prefix": prefix or None, "after": after, "consistency": self._consistency}
+            return Request(
+                "GET",
+                self._changes_path,
+                query=query | {"wait": f"{milliseconds(wait)}ms"},
+                headers={"Synod-Session": self.token},
+                wait=wait,
+            )
+
+        poll = request(wait)
+        page = await self.transport.call(poll, deadline)
+        if not page["keys"] and not page["reset"]:
+            return page
+        async with self._turn(poll, deadline):
+            # The page may be older than what those calls have seen.
+            if self.token != poll.headers["Synod-Session"]:
+                page = await self.transport.call(request(0), deadline)
+            self.token = page.get("session", self.token)
+        return page
+
     async def write(self, key: str, body: Mapping[str, object]) -> None:
         path = f"{self._path}/{segment(key)}"
         headers = {"Synod-Sequencer": self._sequencer}
@@ -94,6 +120,14 @@ class Session:
         await self.call(Request("PUT", path, body, headers=headers, effect=Effect.EACH_TIME), deadline)
 
     async def call(self, request: Request, deadline: float) -> Any:
+        async with self._turn(request, deadline):
+            request.headers = {**request.headers, "Synod-Session": self.token}
+            response = await self.transport.call(request, deadline)
+            self.token = response.get("session", self.token)
+            return response
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, request: Request, deadline: float) -> AsyncIterator[None]:
         queue = self._queues.setdefault(process(), [])
         try:
             queue.append(request)
@@ -101,11 +135,7 @@ class Session:
                 if now() >= deadline:
                     raise Unavailable("Other calls have used the session until the deadline. Use several.")
                 await self.transport.network.sleep(ahead * TURN_PAUSE)
-
-            request.headers = {**request.headers, "Synod-Session": self.token}
-            response = await self.transport.call(request, deadline)
-            self.token = response.get("session", self.token)
-            return response
+            yield
         finally:
             if request in queue:
                 queue.remove(request)

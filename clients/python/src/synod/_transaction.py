@@ -11,19 +11,24 @@ import json
 import logging
 import uuid
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
 
 from ._callbacks import completed
 from ._errors import Aborted, Error, NotApplied, OutcomeUnknown, Refused
 from ._network import now, process
-from ._order import Order, checked_result
+from ._order import Order
+from ._pending import Pending, storable, stored_result
+from ._saga import Saga
 from ._session import DEFAULT_KEYSPACE, PAGE_KEYS
 from ._text import Value, checked_limit, checked_name, decode, encode, milliseconds, present, to_bytes
 from ._transport import Effect, Request, Transport, margin, transactions, unknown_outcome
 
 T = TypeVar("T")
+
+# Maximum number of keys that one request reads. It has fewer if they exceed a limit of the cluster.
+BATCH_KEYS_MAX = 10_000
 
 logger = logging.getLogger("synod")
 
@@ -44,7 +49,21 @@ class AsyncTransaction:
 
     def get(self, key: str) -> Coroutine[Any, Any, bytes | None]:
         """Returns the value of a key, or None if it does not exist."""
-        return self._attempt.track(lambda: self._attempt.get(self._keyspace, checked_name(key)))
+
+        async def read() -> bytes | None:
+            return (await self._attempt.get_many(self._keyspace, [key]))[key]
+
+        return self._attempt.track(read)
+
+    def get_many(self, keys: Iterable[str]) -> Coroutine[Any, Any, dict[str, bytes | None]]:
+        """Returns a dictionary with the value or None for each key, in their order.
+
+        It takes one request, unless the values exceed a response.
+        """
+        if isinstance(keys, str):
+            raise TypeError("The keys are a single string. Pass a list of them, or use `get`.")
+        listed = list(keys)
+        return self._attempt.track(lambda: self._attempt.get_many(self._keyspace, listed))
 
     def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
@@ -65,12 +84,29 @@ class AsyncTransaction:
         """Deletes a key at the commit."""
         self._attempt.write(self._keyspace, checked_name(key), Write(None))
 
-    def enlist(self, participant: str, work: object) -> None:
-        """Adds work to the commit: JSON for a service, SQL for a database, or an operation such as `add`.
+    def add(self, key: str, by: int, *, at_least: int | None = None) -> None:
+        """Adds to a number at the commit, without reading it, so concurrent additions do not conflict.
 
-        It runs after the puts and deletes, and this transaction's reads do not see it.
+        The transaction raises `Aborted` if the key does not exist, or if the sum is below `at_least`.
+        """
+        if type(by) is not int:
+            raise TypeError(f"Cannot add a {type(by).__name__}. Use an int.")
+        self._attempt.write(self._keyspace, checked_name(key), Addition(by, at_least))
+
+    def enlist(self, participant: str, work: object) -> Pending[Any]:
+        """Adds work to the commit: JSON for a service, SQL for a database, or an operation for a keyspace.
+
+        It runs after the other writes, and this transaction's reads do not see it. The result is that of all
+        work at the participant: a service's response to the prepare, or a list with an element for each
+        statement of a database, or for each read of a keyspace.
         """
         self._attempt.enlist(participant, work)
+        return Pending(participant, self._attempt.outcome)
+
+    def start_saga(self, saga: Saga) -> Pending[str]:
+        """Starts a saga if and only if the transaction commits, and at most one. The result is its id."""
+        self._attempt.start_saga(saga)
+        return Pending(None, self._attempt.outcome)
 
 
 class Conflict(Aborted):
@@ -87,6 +123,25 @@ class Write:
             return {"delete": {"key": key}}
         return {"put": present({"key": key, "value": encode(self.value), "ttl-ms": self.ttl_ms})}
 
+    def apply(self, old: bytes | None) -> bytes | None:
+        return self.value
+
+
+@dataclass(frozen=True)
+class Addition:
+    by: int
+    at_least: int | None
+
+    def to_json(self, key: str) -> object:
+        return {"add": present({"key": key, "by": self.by, "at-least": self.at_least})}
+
+    def apply(self, old: bytes | None) -> bytes | None:
+        """Changes nothing unless the value is a number. The commit will abort then."""
+        try:
+            return None if old is None else to_bytes(int(old) + self.by)
+        except ValueError:
+            return old
+
 
 class Attempt:
     """The reads and writes of one run of the function."""
@@ -102,8 +157,11 @@ class Attempt:
         self._failure: Exception | None = None
         self._keys: defaultdict[str, set[str]] = defaultdict(set)
         self._ranges: defaultdict[str, list[dict[str, str | None]]] = defaultdict(list)
-        self._writes: defaultdict[str, dict[str, Write]] = defaultdict(dict)
+        self._writes: defaultdict[str, dict[str, list[Write | Addition]]] = defaultdict(dict)
         self._enlisted: defaultdict[str, list[object]] = defaultdict(list)
+        self._saga: object = None
+        self.outcome: dict[str, Any] = {}
+        """The response to the commit, which every `Pending` of this attempt shares."""
 
     async def run(self, function: Callable[[AsyncTransaction], Awaitable[T] | T]) -> T:
         """Runs the function. Its result counts only if all its reads have succeeded, whatever it catches."""
@@ -128,10 +186,13 @@ class Attempt:
             )
         return cast(T, result)
 
-    def branches(self) -> list[object]:
-        """Returns the work of the commit, which is empty if the function has only read."""
-        if not any(self._writes.values()) and not self._enlisted:
-            return []
+    def participants(self) -> frozenset[str]:
+        return frozenset(self._enlisted)
+
+    def work(self) -> dict[str, object]:
+        """Returns the body of the commit, which is empty if the function has only read."""
+        if not any(self._writes.values()) and not self._enlisted and not self._saga:
+            return {}
 
         work: defaultdict[str, list[object]] = defaultdict(list)
         for keyspace, keys in self._keys.items():
@@ -139,10 +200,11 @@ class Attempt:
         for keyspace, ranges in self._ranges.items():
             work[keyspace] += map(self._unchanged, ranges)
         for keyspace, writes in self._writes.items():
-            work[keyspace] += (write.to_json(key) for key, write in writes.items())
+            work[keyspace] += (write.to_json(key) for key in writes for write in writes[key])
         for participant, enlisted in self._enlisted.items():
             work[participant] += enlisted
-        return [{"participant": name, "work": items} for name, items in work.items() if items]
+        branches = [{"participant": name, "work": items} for name, items in work.items() if items]
+        return present({"branches": branches, "saga": self._saga})
 
     def track(self, read: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Registers a read at once, so that it is noticed if it fails, is cancelled or is never awaited."""
@@ -161,14 +223,24 @@ class Attempt:
         self._unfinished_reads.add(read)
         return finish()
 
-    async def get(self, keyspace: str, key: str) -> bytes | None:
+    async def get_many(self, keyspace: str, keys: list[str]) -> dict[str, bytes | None]:
         writes = self._writes[keyspace]
-        if key in writes:
-            return writes[key].value
-        stored: bytes | None = decode(await self._read(keyspace, {"get": {"key": key}}))
-        self._keys[keyspace].add(key)
-        # A concurrent task of the same function may have written the key in the meantime.
-        return writes[key].value if key in writes else stored
+        values: dict[str, bytes | None] = dict.fromkeys(map(checked_name, keys))
+        needed = [key for key in values if all(isinstance(it, Addition) for it in writes.get(key, []))]
+        count = BATCH_KEYS_MAX
+        while batch := needed[:count]:
+            try:
+                answers = await self._read(keyspace, [{"get": {"key": key}} for key in batch])
+            except Refused as refusal:
+                if refusal.code not in ("too-much", "too-large") or len(batch) == 1:
+                    raise
+                count = len(batch) // 2
+            else:
+                values.update(zip(batch, map(decode, answers), strict=True))
+                self._keys[keyspace].update(batch)
+                del needed[:count]
+        # A concurrent task of the same function may have written a key in the meantime.
+        return {key: after_writes(stored, writes.get(key, [])) for key, stored in values.items()}
 
     async def scan(self, keyspace: str, prefix: str, after: str | None, limit: float) -> dict[str, bytes]:
         if limit == 0:
@@ -196,14 +268,25 @@ class Attempt:
         self._ranges[keyspace].append({"prefix": prefix, "after": after, "last": last})
         return dict(visible)
 
-    def write(self, keyspace: str, key: str, write: Write) -> None:
+    def write(self, keyspace: str, key: str, write: Write | Addition) -> None:
         self._check_usable()
-        self._writes[keyspace][key] = write
+        writes = self._writes[keyspace].setdefault(key, [])
+        # An addition can abort the transaction, so a later write does not replace it.
+        if writes and isinstance(writes[-1], Write) and isinstance(write, Write):
+            writes[-1] = write
+        else:
+            writes.append(write)
 
     def enlist(self, participant: str, work: object) -> None:
         self._check_usable()
         copy = json.loads(json.dumps(work, allow_nan=False))
         self._enlisted[participant].append(copy)
+
+    def start_saga(self, saga: Saga) -> None:
+        self._check_usable()
+        if self._saga:
+            raise RuntimeError("A transaction starts at most one saga. Put all steps into it.")
+        self._saga = json.loads(json.dumps({"name": saga.name, "steps": saga.steps}, allow_nan=False))
 
     def _is_usable(self) -> bool:
         return self._is_open and self._process == process()
@@ -222,8 +305,8 @@ class Attempt:
     ) -> list[tuple[str, bytes]]:
         """Returns the keys of a range in order, as the attempt sees them."""
         written = {
-            key: write.value
-            for key, write in self._writes[keyspace].copy().items()
+            key: after_writes(stored.get(key), writes)
+            for key, writes in self._writes[keyspace].copy().items()
             if key.startswith(prefix) and (after is None or key > after) and (last is None or key <= last)
         }
         return sorted((key, value) for key, value in (stored | written).items() if value is not None)
@@ -232,17 +315,16 @@ class Attempt:
         """Asks for fewer keys if their values exceed a response."""
         while True:
             try:
-                return await self._read(
-                    keyspace, {"scan": present({"prefix": prefix, "after": after, "limit": limit})}
-                )
+                scan = {"scan": present({"prefix": prefix, "after": after, "limit": limit})}
+                return (await self._read(keyspace, [scan]))[0]
             except Aborted as abort:
                 if abort.code != "too-much" or limit == 1:
                     raise
                 limit = max(1, limit // 4)
 
-    async def _read(self, keyspace: str, operation: object) -> Any:
+    async def _read(self, keyspace: str, operations: Sequence[object]) -> Any:
         at = self._versions[0] if self._versions else None
-        body = {"branches": [{"participant": keyspace, "work": [operation]}], "at": at}
+        body = {"branches": [{"participant": keyspace, "work": operations}], "at": at}
         try:
             request = Request("POST", "/v1/transactions", body, sends_timeout=True)
             outcome = committed(await self._transport.call(request, self._deadline))
@@ -254,8 +336,8 @@ class Attempt:
         if at is None:
             self._versions.append(outcome["version"])
             if outcome["version"] != self._versions[0]:
-                return await self._read(keyspace, operation)
-        return outcome["answers"][keyspace][0]
+                return await self._read(keyspace, operations)
+        return outcome["answers"][keyspace]
 
 
 @dataclass
@@ -275,7 +357,7 @@ class Call(Generic[T]):
             return await self._retry_conflicts()
 
         if stored := await self.order.find(self.transport, self.deadline):
-            return cast(T, committed(stored).get("result"))
+            return cast(T, stored_result(committed(stored)))
         try:
             return await self._retry_conflicts()
         except Exception as error:
@@ -285,7 +367,7 @@ class Call(Generic[T]):
             with contextlib.suppress(OutcomeUnknown):
                 stored = await self.order.find(self.transport, self.deadline)
             if stored:
-                return cast(T, committed(stored).get("result"))
+                return cast(T, stored_result(committed(stored)))
             if isinstance(error, NotApplied):
                 self.order.check_conclusive(error)
             elif self.doubt:
@@ -301,8 +383,8 @@ class Call(Generic[T]):
             try:
                 result = await attempt.run(self.function)
                 if self.order:
-                    return await self._commit_order(self.order, attempt.branches(), result)
-                await self._commit(attempt.branches())
+                    return await self._commit_order(self.order, attempt, result)
+                await self._commit(attempt)
                 return result
             except Conflict as conflict:
                 conflicts += 1
@@ -310,27 +392,38 @@ class Call(Generic[T]):
                 if now() >= last_start:
                     raise Aborted(conflict.code, conflict.message) from None
 
-    async def _commit(self, branches: list[object]) -> None:
-        if branches:
-            request = self._request({"branches": branches}, uuid.uuid4().hex)
-            committed(await self.transport.call(request, self.deadline))
+    async def _commit(self, attempt: Attempt) -> None:
+        if work := attempt.work():
+            request = self._request(attempt, work, uuid.uuid4().hex)
+            attempt.outcome.update(committed(await self.transport.call(request, self.deadline)))
 
-    async def _commit_order(self, order: Order, branches: list[object], result: T) -> T:
+    async def _commit_order(self, order: Order, attempt: Attempt, result: T) -> T:
         """Returns the stored result, which is that of another call if that was faster."""
-        body = {"branches": branches, "order": order.to_json() | {"result": checked_result(result)}}
-        request = self._request(body, None)
+        body = {"branches": [], **attempt.work(), "order": order.to_json() | {"result": storable(result)}}
+        request = self._request(attempt, body, None)
         try:
-            return cast(
-                T, committed(await order.submit(self.transport, request, self.deadline)).get("result")
-            )
+            attempt.outcome.update(committed(await order.submit(self.transport, request, self.deadline)))
+            return cast(T, stored_result(attempt.outcome))
         finally:
             self.doubt = self.doubt or request.doubt
 
-    def _request(self, body: dict[str, Any], idempotency_key: str | None) -> Request:
+    def _request(self, attempt: Attempt, body: dict[str, Any], idempotency_key: str | None) -> Request:
         headers = {"Idempotency-Key": idempotency_key, "Synod-Sequencer": self.sequencer}
         return Request(
-            "POST", "/v1/transactions", body, headers=headers, effect=Effect.IDEMPOTENT, sends_timeout=True
+            "POST",
+            "/v1/transactions",
+            body,
+            headers=headers,
+            effect=Effect.IDEMPOTENT,
+            sends_timeout=True,
+            participants=attempt.participants(),
         )
+
+
+def after_writes(value: bytes | None, writes: list[Write | Addition]) -> bytes | None:
+    for write in writes:
+        value = write.apply(value)
+    return value
 
 
 def committed(outcome: Any) -> Any:

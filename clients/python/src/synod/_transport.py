@@ -26,6 +26,8 @@ DEMO_ENDPOINTS = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793"
 # Seconds after which a request is sent to the next member, because a frozen member looks like a slow one. A
 # slow transaction loses nothing by that: it continues, and the next member reports its outcome.
 ATTEMPT_TIMEOUT = 7.0
+# Seconds of silence after which a read is sent to the next member already. They double with each failure.
+READ_SILENCE = 2.0
 # Longest pause between two attempts, in seconds.
 PAUSE_MAX = 0.5
 # Number of times that the pause between two members doubles. It stays short to find a new leader soon.
@@ -60,6 +62,8 @@ class Request:
     """Seconds for which the member may hold the request."""
     sends_timeout: bool = False
     """True if the body tells the member how much time is left."""
+    participants: frozenset[str] = frozenset()
+    """Enlisted participants, any of which may hang."""
     doubt: str | None = None
     """Failure of an attempt that may have taken effect, or may still do so. The transport sets it."""
 
@@ -129,7 +133,8 @@ class Transport:
         """Returns the JSON of a successful response."""
         if request.wait:
             return await self._fail_over(request, deadline)
-        async with self.network.admission(deadline):
+        lane = "reads" if request.effect is Effect.NONE else request.participants
+        async with self.network.admission(lane, deadline):
             return await self._fail_over(request, deadline)
 
     async def back_off(self, failures: int, deadline: float) -> None:
@@ -144,7 +149,7 @@ class Transport:
             endpoint = self._endpoints[index]
             address = self._addresses.get(endpoint.netloc, "")
             try:
-                return await self._attempt(endpoint, request, deadline)
+                return await self._attempt(endpoint, request, failures, deadline)
             except Refused as refusal:
                 if request.doubt is None or refusal._is_conclusive:
                     raise
@@ -184,12 +189,15 @@ class Transport:
         else:
             self._addresses[endpoint.netloc] = next((it for it in addresses if it > failed), addresses[0])
 
-    async def _attempt(self, endpoint: urllib.parse.SplitResult, request: Request, deadline: float) -> Any:
+    async def _attempt(
+        self, endpoint: urllib.parse.SplitResult, request: Request, failures: int, deadline: float
+    ) -> Any:
         """Returns the JSON of a success. Otherwise raises `Refused` or `Failure`."""
         message = self._encode(endpoint, request, deadline - now())
+        silence = READ_SILENCE * 2 ** min(failures, 2) if request.effect is Effect.NONE else math.inf
         try:
             status, content = await self.network.exchange(
-                message, min(deadline, now() + ATTEMPT_TIMEOUT + request.wait)
+                message, min(deadline, now() + ATTEMPT_TIMEOUT + request.wait), silence + request.wait
             )
         except (httpcore2.ConnectError, httpcore2.ConnectTimeout, httpcore2.ConnectionNotAvailable) as error:
             raise Failure(str(error) or "cannot connect", is_unknown=False) from error
