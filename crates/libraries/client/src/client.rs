@@ -24,7 +24,7 @@ const FAILOVER_DOUBLINGS: u32 = 4;
 /// Longest timeout. A longer one is shortened to this, so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Longest interval between two checks that a slow member is alive, and the timeout of such a check.
-const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(3);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Shortest such interval, for clients with a very short timeout.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Size above which a response counts as lost, in bytes.
@@ -218,11 +218,11 @@ impl Client {
     }
 
     /// Waits until a member with a slow request does not even answer a health check, provided that another
-    /// one could take the request. So a slow transaction gets all of the caller's time, and a frozen member
-    /// only a part of it.
+    /// one could take the request. So a slow transaction or a long poll gets all of its time, and a frozen
+    /// member only a part of it.
     async fn until_frozen(&self, member: &Endpoint, request: &Request) {
         let interval = (self.timeout / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
-        sleep_until(after(request.wait.saturating_add(interval))).await;
+        sleep(interval).await;
         if request.effect == Effect::EachTime || !self.pool.can_fail_over().await {
             return pending().await;
         }

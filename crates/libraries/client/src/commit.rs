@@ -2,6 +2,7 @@
 
 use crate::client::{after, back_off};
 use crate::order::OrderCall;
+use crate::pending::{Commit, decode_result};
 use crate::transaction::{aborted, conflict_if_too_old};
 use crate::{Client, Error, Order, Request, Result, Transaction, new_key};
 use http::Method;
@@ -10,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::orders::OrderRequest;
-use synod_api::transactions::{Branch, Decision, TransactionOutcome, TransactionRequest};
+use synod_api::transactions::{Decision, TransactionOutcome, TransactionRequest};
 use tokio::time::Instant;
 
 /// Transactions.
@@ -66,13 +67,14 @@ impl Client {
 
         loop {
             let run = self.run(&mut function, retries.deadline).await;
-            let run = run.and_then(|(result, branches)| Ok((encode(&result)?, branches)));
+            let run = run.and_then(|(result, work, commit)| Ok((encode(&result)?, work, commit)));
             let failure = match run {
-                Ok((result, branches)) => {
+                Ok((result, work, commit)) => {
                     let order = Some(OrderRequest { result: Some(result), ..call.request.clone() });
-                    let plan = TransactionRequest { branches, order, ..TransactionRequest::default() };
+                    let plan = TransactionRequest { order, ..work };
                     match call.send::<TransactionOutcome>(commit_request(&plan)).await {
                         Ok(outcome) if outcome.decision == Decision::Commit => {
+                            commit.get_or_init(|| outcome.clone());
                             return Ok(stored_result(outcome)?);
                         }
                         Ok(outcome) => Failure::Client(aborted(outcome)),
@@ -92,7 +94,7 @@ impl Client {
     }
 
     /// Sends a complete transaction of [`synod_api`], as `synod txn run` does. An abort is an outcome, and is
-    /// not retried. The order's fingerprint defaults to a digest of the branches.
+    /// not retried. The order's fingerprint defaults to a digest of the branches and the saga.
     ///
     /// # Errors
     /// As [`Client::call`], and [`Error::OrderReused`]. With an order, a failure or an abort is
@@ -109,7 +111,11 @@ impl Client {
             return self.call(&commit_request(&plan).idempotency_key(&new_key())).await;
         };
         let has_fixed_work = order.lacks_fingerprint();
-        let mut call = OrderCall::new(self, order.of_plan(&plan.branches), after(self.timeout))?;
+        let order = match &plan.saga {
+            Some(saga) => order.of_plan(&(&plan.branches, saga)),
+            None => order.of_plan(&plan.branches),
+        };
+        let mut call = OrderCall::new(self, order, after(self.timeout))?;
         call.has_fixed_work = has_fixed_work;
         if let Some(outcome) = call.find_transaction().await? {
             return Ok(outcome);
@@ -124,22 +130,23 @@ impl Client {
         }
     }
 
-    /// Runs the function once. Returns its result and the work to commit.
+    /// Runs the function once. Returns its result, the work to commit, and the place for its outcome.
     async fn run<T, E, F>(
         &self,
         function: &mut impl FnMut(Transaction) -> F,
         deadline: Instant,
-    ) -> Result<(T, Vec<Branch>), Failure<E>>
+    ) -> Result<(T, TransactionRequest, Commit), Failure<E>>
     where
         F: Future<Output = Result<T, E>>,
     {
         let transaction = Transaction::new(self.clone(), deadline);
         let result = function(transaction.share()).await;
+        let commit = transaction.commit();
         // The function may have wrapped or ignored the error of a read.
         match (result, transaction.finish()) {
-            (Ok(result), Ok(branches)) => Ok((result, branches)),
+            (Ok(result), Ok(work)) => Ok((result, work, commit)),
             (Ok(_), Err(error)) | (Err(_), Err(error @ Error::Conflict(_))) => Err(Failure::Client(error)),
-            (Err(own), branches) => Err(Failure::Function(own, branches.err())),
+            (Err(own), work) => Err(Failure::Function(own, work.err())),
         }
     }
 
@@ -151,17 +158,17 @@ impl Client {
     where
         F: Future<Output = Result<T, E>>,
     {
-        let (result, branches) = self.run(function, deadline).await?;
-        if branches.is_empty() {
+        let (result, plan, commit) = self.run(function, deadline).await?;
+        if plan.branches.is_empty() && plan.saga.is_none() {
             return Ok(result);
         }
-        let plan = TransactionRequest { branches, ..TransactionRequest::default() };
         let request = commit_request(&plan).idempotency_key(&new_key());
         let outcome: TransactionOutcome =
             self.call_until(&request, deadline).await.map_err(conflict_if_too_old)?;
         match outcome.decision {
             Decision::Commit => {
                 warn_if_unacknowledged(&outcome);
+                commit.get_or_init(|| outcome);
                 Ok(result)
             }
             Decision::Abort => Err(aborted(outcome).into()),
@@ -237,7 +244,7 @@ fn stored_result<T: DeserializeOwned>(outcome: TransactionOutcome) -> Result<T> 
         return Err(aborted(outcome));
     }
     warn_if_unacknowledged(&outcome);
-    serde_json::from_value(outcome.result.unwrap_or_default()).map_err(|why| {
+    decode_result(outcome).map_err(|why| {
         Error::OrderReused(format!(
             "the order has committed with a result of another type ({why}): read it as the first call did"
         ))

@@ -1,6 +1,7 @@
 //! Reads and writes of keys outside of transactions, and watches.
 
 use crate::client::{after, back_off};
+use crate::mirror::Mirror;
 use crate::request::{Effect, millis};
 use crate::watch::{Source, follow};
 use crate::{Client, Error, ErrorCode, Request, Result, new_key, segment};
@@ -11,8 +12,8 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_api::keyspaces::{
-    Batch, Condition, Consistency, CreateKeyspace, DEFAULT, Entry, KeyPage, KeyRead, Kind, Scalar, Write,
-    Written,
+    Batch, Condition, Consistency, CreateKeyspace, DEFAULT, Entry, KeyChanges, KeyPage, KeyRead, Kind,
+    Scalar, Write, Written,
 };
 use synod_api::{Text, header};
 use tokio::time::Instant;
@@ -177,12 +178,17 @@ impl Keyspace {
         follow(WatchedKey { keyspace: self.clone(), key: key.to_owned() })
     }
 
-    /// Like [`Keyspace::watch`], for all keys with a prefix. Each change reads all of them again.
+    /// Like [`Keyspace::watch`], for all keys with a prefix. After the first state, only changes are
+    /// transferred.
     pub fn watch_prefix(
         &self,
         prefix: &str,
     ) -> impl Stream<Item = Result<BTreeMap<Text, Text>>> + Send + Unpin + use<> {
-        follow(WatchedPrefix { keyspace: self.clone(), query: format!("prefix={}", segment(prefix)) })
+        let path = format!("changes?prefix={}", segment(prefix));
+        let watched = WatchedPrefix { keyspace: self.clone(), path, mirror: Mirror::default() };
+        Box::pin(stream::try_unfold(watched, |mut watched| async move {
+            Ok(Some((watched.next_state().await?, watched)))
+        }))
     }
 
     /// Returns a counter of a causal or eventual keyspace.
@@ -280,7 +286,7 @@ impl Keyspace {
         let first = Some(format!("{query}&limit={FIRST_PAGE_KEYS}"));
         let pages = stream::try_unfold((self, query, first), |(keyspace, query, next)| async move {
             let Some(next) = next else { return Ok::<_, Error>(None) };
-            let page = keyspace.read_page(&next, None).await?;
+            let page = keyspace.read_page(&next).await?;
             let next = next_query(&query, &page);
             Ok(Some((stream::iter(page.keys.into_iter().map(Ok)), (keyspace, query, next))))
         });
@@ -294,9 +300,9 @@ impl Keyspace {
         Ok(read)
     }
 
-    async fn read_page(&mut self, query: &str, since: Option<&str>) -> Result<KeyPage> {
+    async fn read_page(&mut self, query: &str) -> Result<KeyPage> {
         let request = self.request(Method::GET, &format!("keys?{query}"));
-        let page: KeyPage = self.client.read_since(request, since).await?;
+        let page: KeyPage = self.client.call(&request).await?;
         self.advance(page.session.clone());
         Ok(page)
     }
@@ -304,7 +310,7 @@ impl Keyspace {
     /// Deletes the first keys after `last`, and returns them.
     async fn delete_page(&mut self, prefix: &str, last: &Text) -> Result<Vec<Text>> {
         let range = format!("prefix={}&start-after={}", segment(prefix), segment(&last.0));
-        let page = self.read_page(&format!("{range}&kind=register&limit={DELETED_KEYS_MAX}"), None).await?;
+        let page = self.read_page(&format!("{range}&kind=register&limit={DELETED_KEYS_MAX}")).await?;
         let keys: Vec<Text> = page.keys.into_iter().map(|entry| entry.key).collect();
         if !keys.is_empty() {
             let writes = keys.iter().map(|key| Write { key: Some(key.clone()), ..Write::delete() }).collect();
@@ -371,25 +377,32 @@ impl Source for WatchedKey {
 
 struct WatchedPrefix {
     keyspace: Keyspace,
-    query: String,
+    path: String,
+    mirror: Mirror,
 }
 
-impl Source for WatchedPrefix {
-    type State = BTreeMap<Text, Text>;
+impl WatchedPrefix {
+    /// Returns the first state, or waits for one that differs from the last.
+    async fn next_state(&mut self) -> Result<BTreeMap<Text, Text>> {
+        let is_first = self.mirror.next.is_none();
+        loop {
+            let after = self.mirror.next.as_ref().map(|next| format!("&after={}", segment(next)));
+            let request =
+                self.keyspace.request(Method::GET, &(self.path.clone() + &after.unwrap_or_default()));
+            let client = &self.keyspace.client;
+            let response =
+                if is_first { client.call(&request).await } else { client.long_poll(request).await };
+            let mut page: KeyChanges = match response {
+                Err(Error::Unavailable(_)) if !is_first => continue,
+                Err(error) if error.code() == Some(ErrorCode::Since) => return Err(cannot_watch()),
+                page => page?,
+            };
 
-    async fn read(&mut self, since: Option<&str>) -> Result<(Self::State, String)> {
-        'snapshot: loop {
-            let mut page =
-                self.keyspace.read_page(&format!("{}&limit={PAGE_KEYS}", self.query), since).await?;
-            let version = page.version.take().ok_or_else(cannot_watch)?;
-            let mut state = BTreeMap::new();
-            loop {
-                state.extend(page.keys.iter().filter_map(pair));
-                let Some(next) = next_query(&self.query, &page) else { return Ok((state, version)) };
-                page = match self.keyspace.read_page(&next, None).await {
-                    Err(error) if error.code() == Some(ErrorCode::TooOld) => continue 'snapshot,
-                    page => page?,
-                };
+            let is_complete = !page.more;
+            self.keyspace.advance(page.session.take());
+            self.mirror.apply(page);
+            if is_complete && (self.mirror.take_changed() || is_first) {
+                return Ok(self.mirror.keys.clone());
             }
         }
     }

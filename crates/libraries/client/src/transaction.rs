@@ -4,8 +4,9 @@
 //! The commit has a condition `unchanged` for every key and range that was read, so the transaction is
 //! serialized at its commit. One that only reads is serialized at its snapshot.
 
+use crate::pending::Commit;
 use crate::request::{Effect, millis};
-use crate::{Client, Error, ErrorCode, Request, Result};
+use crate::{Client, Error, ErrorCode, Pending, Request, Result, Saga};
 use futures_util::{Stream, stream};
 use http::Method;
 use serde_json::Value;
@@ -16,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_api::Text;
 use synod_api::keyspaces::DEFAULT;
+use synod_api::sagas::SagaRequest;
 use synod_api::transactions::{
     Branch, Decision, Found, Operation, Pair, TransactionOutcome, TransactionRequest,
 };
@@ -27,6 +29,8 @@ const FIRST_PAGE_KEYS: u64 = 16;
 const PAGE_KEYS_MAX: u64 = 1_000;
 /// Factor by which pages grow and shrink.
 const PAGE_GROWTH: u64 = 4;
+/// Maximum number of keys that one request reads. It has fewer if they exceed a limit of the cluster.
+const BATCH_KEYS_MAX: usize = 10_000;
 
 /// One run of the function of [`Client::transact`], in the keyspace `default` unless it comes from
 /// [`Transaction::keyspace`].
@@ -44,13 +48,15 @@ struct Run {
     client: Client,
     deadline: Instant,
     state: Mutex<State>,
+    commit: Commit,
 }
 
 #[derive(Debug, Default)]
 struct State {
     version: Option<String>,
     participants: BTreeMap<String, Accesses>,
-    /// Error of the first read that has failed.
+    saga: Option<SagaRequest>,
+    /// Error of the first read that has failed, or of a second saga.
     failure: Option<Error>,
 }
 
@@ -59,8 +65,8 @@ struct State {
 struct Accesses {
     keys: BTreeSet<String>,
     prefixes: BTreeMap<String, Extent>,
-    /// `None` deletes a key.
-    writes: BTreeMap<String, Option<Put>>,
+    /// The writes of each key, in order.
+    writes: BTreeMap<String, Vec<Write>>,
     enlisted: Vec<Value>,
 }
 
@@ -71,10 +77,11 @@ enum Extent {
     All,
 }
 
-#[derive(Debug)]
-struct Put {
-    value: Text,
-    ttl: Option<Duration>,
+#[derive(Clone, Debug)]
+enum Write {
+    Put { value: Text, ttl: Option<Duration> },
+    Delete,
+    Add { by: i64, at_least: Option<u64> },
 }
 
 impl Transaction {
@@ -89,17 +96,24 @@ impl Transaction {
     /// # Errors
     /// [`Error::Conflict`] if the snapshot is too old, and those of [`Client::call`].
     pub async fn get(&self, key: &str) -> Result<Option<Text>> {
-        if let Some(written) = self.access(|accesses| accesses.writes.get(key).map(value_of)) {
-            return Ok(written);
-        }
-        let value = match self.read(Operation::Get { key: key.to_owned() }).await {
-            Ok(None) => None,
-            Ok(Some(Found::Value(value))) => Some(value),
-            Ok(Some(Found::Scan(_))) => return Err(self.fail(Error::missing("answers"))),
-            Err(error) => return Err(self.fail(error)),
-        };
-        self.access(|accesses| accesses.keys.insert(key.to_owned()));
-        Ok(value)
+        Ok(self.get_many(&[key]).await?.pop().flatten())
+    }
+
+    /// Returns the values of keys in their order. It takes one request, unless they exceed a response.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`].
+    pub async fn get_many(&self, keys: &[impl AsRef<str> + Sync]) -> Result<Vec<Option<Text>>> {
+        let writes: Vec<Vec<Write>> = self.access(|accesses| {
+            keys.iter().map(|key| accesses.writes.get(key.as_ref()).cloned().unwrap_or_default()).collect()
+        });
+        let needed = keys.iter().zip(&writes).filter(|(_, writes)| writes.iter().all(Write::is_addition));
+        let needed: Vec<&str> = needed.map(|(key, _)| key.as_ref()).collect();
+        let stored = self.read_keys(&needed).await.map_err(|error| self.fail(error))?;
+        self.access(|accesses| accesses.keys.extend(stored.keys().map(|key| (*key).to_owned())));
+
+        let stored = keys.iter().map(|key| stored.get(key.as_ref()).cloned().flatten());
+        Ok(stored.zip(&writes).map(|(stored, writes)| after_writes(stored, writes)).collect())
     }
 
     /// Returns the parsed value of a key, such as a number.
@@ -123,7 +137,7 @@ impl Transaction {
     ) -> impl Stream<Item = Result<(String, Text)>> + Send + Unpin + use<'a> {
         let written = self.access(|accesses| {
             let writes = accesses.writes.iter().filter(|(key, _)| key.starts_with(prefix));
-            writes.map(|(key, put)| (key.clone(), value_of(put))).collect()
+            writes.map(|(key, writes)| (key.clone(), writes.clone())).collect()
         });
         let scan = Scan {
             transaction: self,
@@ -141,30 +155,58 @@ impl Transaction {
 
     /// Sets the value of a key at the commit, and removes its TTL.
     pub fn put(&self, key: &str, value: impl Into<Text>) {
-        self.write(key, Some(Put { value: value.into(), ttl: None }));
+        self.write(key, Write::Put { value: value.into(), ttl: None });
     }
 
     /// Sets the value of a key at the commit. The key is deleted after `ttl` or a little later.
     pub fn put_with_ttl(&self, key: &str, value: impl Into<Text>, ttl: Duration) {
-        self.write(key, Some(Put { value: value.into(), ttl: Some(ttl) }));
+        self.write(key, Write::Put { value: value.into(), ttl: Some(ttl) });
     }
 
     /// Deletes a key at the commit.
     pub fn delete(&self, key: &str) {
-        self.write(key, None);
+        self.write(key, Write::Delete);
+    }
+
+    /// Adds to a decimal number at the commit, without reading it, so concurrent additions do not conflict.
+    /// The transaction aborts if the key does not exist.
+    pub fn add(&self, key: &str, by: i64) {
+        self.write(key, Write::Add { by, at_least: None });
+    }
+
+    /// Like [`Transaction::add`], but the transaction also aborts if the sum is below `minimum`.
+    pub fn add_at_least(&self, key: &str, by: i64, minimum: u64) {
+        self.write(key, Write::Add { by, at_least: Some(minimum) });
     }
 
     /// Adds work to the commit: JSON for a service, a [`Statement`](crate::Statement) for a database, or an
-    /// [`Operation`] for a keyspace. It runs after the puts and deletes, and this transaction's reads do not
-    /// see it.
-    pub fn enlist(&self, participant: &str, work: impl Into<Value>) {
+    /// [`Operation`] for a keyspace. It runs after the other writes, and this transaction's reads do not see it.
+    ///
+    /// The result is that of all work at the participant: a service's response to the prepare, or a list with
+    /// an element for each statement of a database, or for each read of a keyspace.
+    pub fn enlist(&self, participant: &str, work: impl Into<Value>) -> Pending {
         let work = work.into();
         self.keyspace(participant).access(|accesses| accesses.enlisted.push(work));
+        Pending::new(Some(participant.to_owned()), self.commit())
+    }
+
+    /// Starts a saga if and only if the transaction commits. The result is its id. A second saga fails the
+    /// transaction with [`Error::Invalid`].
+    pub fn start_saga(&self, saga: &Saga) -> Pending<String> {
+        let earlier = self.state().saga.replace(saga.0.clone());
+        if earlier.is_some() {
+            self.fail(Error::Invalid("a transaction starts at most one saga: put all steps into it".into()));
+        }
+        Pending::new(None, self.commit())
+    }
+
+    pub(crate) fn commit(&self) -> Commit {
+        Arc::clone(&self.run.commit)
     }
 
     pub(crate) fn new(client: Client, deadline: Instant) -> Transaction {
         Transaction {
-            run: Arc::new(Run { client, deadline, state: Mutex::default() }),
+            run: Arc::new(Run { client, deadline, state: Mutex::default(), commit: Commit::default() }),
             keyspace: DEFAULT.to_owned(),
         }
     }
@@ -174,34 +216,70 @@ impl Transaction {
     }
 
     /// Returns the work to commit with its conditions, which is empty if nothing was written.
-    pub(crate) fn finish(self) -> Result<Vec<Branch>> {
+    pub(crate) fn finish(self) -> Result<TransactionRequest> {
         let kept = || Error::Invalid("the transaction has outlived its function: use it only there".into());
         let failure = self.state().failure.take();
         if let Some(error) = failure {
             return Err(error);
         }
         let run = Arc::into_inner(self.run).ok_or_else(kept)?;
-        let State { version, participants, .. } =
+        let State { version, participants, saga, .. } =
             run.state.into_inner().unwrap_or_else(PoisonError::into_inner);
-        if participants.values().all(|accesses| accesses.writes.is_empty() && accesses.enlisted.is_empty()) {
-            return Ok(Vec::new());
+        let only_reads = |accesses: &Accesses| accesses.writes.is_empty() && accesses.enlisted.is_empty();
+        if saga.is_none() && participants.values().all(only_reads) {
+            return Ok(TransactionRequest::default());
         }
 
         let since = version.unwrap_or_default();
         let branches =
             participants.into_iter().map(|(name, accesses)| Branch::new(name, accesses.into_work(&since)));
-        Ok(branches.filter(|branch| !branch.work.is_empty()).collect())
+        let branches = branches.filter(|branch| !branch.work.is_empty()).collect();
+        Ok(TransactionRequest { branches, saga, ..TransactionRequest::default() })
     }
 
-    fn write(&self, key: &str, put: Option<Put>) {
-        self.access(|accesses| accesses.writes.insert(key.to_owned(), put));
+    fn write(&self, key: &str, write: Write) {
+        self.access(|accesses| {
+            let writes = accesses.writes.entry(key.to_owned()).or_default();
+            // An addition can abort the transaction, so a later write does not replace it.
+            writes.pop_if(|last| !last.is_addition() && !write.is_addition());
+            writes.push(write);
+        });
+    }
+
+    async fn read_keys<'k>(&self, mut keys: &[&'k str]) -> Result<BTreeMap<&'k str, Option<Text>>> {
+        let mut values = BTreeMap::new();
+        let mut count = BATCH_KEYS_MAX;
+        while !keys.is_empty() {
+            count = count.min(keys.len());
+            let gets = keys[..count].iter().map(|key| Operation::Get { key: (*key).to_owned() }).collect();
+            let answers = match self.read(gets).await {
+                Err(error)
+                    if count > 1
+                        && matches!(error.code(), Some(ErrorCode::TooMuch | ErrorCode::TooLarge)) =>
+                {
+                    count /= 2;
+                    continue;
+                }
+                answers => answers?,
+            };
+            for (key, answer) in keys.iter().zip(answers) {
+                match answer {
+                    None => values.insert(*key, None),
+                    Some(Found::Value(value)) => values.insert(*key, Some(value)),
+                    Some(Found::Scan(_)) => return Err(Error::missing("answers")),
+                };
+            }
+            keys = &keys[count..];
+        }
+        Ok(values)
     }
 
     /// Reads the snapshot. First reads may race, and those that have seen another version read again.
-    async fn read(&self, operation: Operation) -> Result<Option<Found>> {
+    async fn read(&self, operations: Vec<Operation>) -> Result<Vec<Option<Found>>> {
+        let count = operations.len();
         let Run { client, deadline, .. } = &*self.run;
         let mut plan = TransactionRequest {
-            branches: vec![Branch::new(&self.keyspace, [operation])],
+            branches: vec![Branch::new(&self.keyspace, operations)],
             ..Default::default()
         };
         loop {
@@ -215,8 +293,8 @@ impl Transaction {
 
             let version = outcome.version.ok_or_else(|| Error::missing("version"))?;
             if plan.at.is_some() || *self.state().version.get_or_insert_with(|| version.clone()) == version {
-                let answer = outcome.answers.get_mut(&self.keyspace).and_then(Vec::pop);
-                return answer.ok_or_else(|| Error::missing("answers"));
+                let answers = outcome.answers.remove(&self.keyspace).filter(|answers| answers.len() == count);
+                return answers.ok_or_else(|| Error::missing("answers"));
             }
         }
     }
@@ -240,7 +318,7 @@ impl Transaction {
 struct Scan<'a> {
     transaction: &'a Transaction,
     prefix: String,
-    written: VecDeque<(String, Option<Text>)>,
+    written: VecDeque<(String, Vec<Write>)>,
     page: VecDeque<Pair>,
     /// Position of the next page.
     after: Option<String>,
@@ -274,7 +352,7 @@ impl Scan<'_> {
             after: self.after.clone(),
             limit: Some(self.limit),
         };
-        match self.transaction.read(scan).await {
+        match self.transaction.read(vec![scan]).await.map(|mut answers| answers.pop().flatten()) {
             Ok(Some(Found::Scan(page))) => {
                 self.page = page.keys.into();
                 self.after = page.next;
@@ -290,15 +368,14 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Removes the least key. An own write hides the stored value.
+    /// Removes the least key, and returns it with its value after the own writes.
     fn take_first(&mut self) -> Option<(String, Option<Text>)> {
         let stored = self.page.front().map(|pair| &pair.key);
         match self.written.front() {
             Some((key, _)) if stored.is_none_or(|stored| key <= stored) => {
-                if stored == Some(key) {
-                    self.page.pop_front();
-                }
-                self.written.pop_front()
+                let (key, writes) = self.written.pop_front()?;
+                let stored = self.page.pop_front_if(|pair| pair.key == key).map(|pair| pair.value);
+                Some((key, after_writes(stored, &writes)))
             }
             _ => self.page.pop_front().map(|pair| (pair.key, Some(pair.value))),
         }
@@ -327,11 +404,25 @@ impl Accesses {
             Extent::UpTo(last) => unchanged(None, Some(prefix), Some(last)),
             Extent::All => unchanged(None, Some(prefix), None),
         });
-        let writes = self.writes.into_iter().map(|(key, put)| match put {
-            Some(Put { value, ttl }) => Operation::Put { key, value, ttl_ms: ttl.map(millis) },
-            None => Operation::Delete { key },
-        });
+        let writes = self
+            .writes
+            .into_iter()
+            .flat_map(|(key, writes)| writes.into_iter().map(move |write| write.into_operation(key.clone())));
         keys.chain(prefixes).chain(writes).map(Value::from).chain(self.enlisted).collect()
+    }
+}
+
+impl Write {
+    fn is_addition(&self) -> bool {
+        matches!(self, Write::Add { .. })
+    }
+
+    fn into_operation(self, key: String) -> Operation {
+        match self {
+            Write::Put { value, ttl } => Operation::Put { key, value, ttl_ms: ttl.map(millis) },
+            Write::Delete => Operation::Delete { key },
+            Write::Add { by, at_least } => Operation::Add { key, by, at_least },
+        }
     }
 }
 
@@ -351,6 +442,12 @@ pub(crate) fn conflict_if_too_old(error: Error) -> Error {
     }
 }
 
-fn value_of(put: &Option<Put>) -> Option<Text> {
-    put.as_ref().map(|put| put.value.clone())
+/// Returns the value that a run sees. An impossible addition changes nothing, because the commit will abort.
+fn after_writes(stored: Option<Text>, writes: &[Write]) -> Option<Text> {
+    let sum = |value: &Text, by| str::from_utf8(&value.0).ok()?.parse::<i64>().ok()?.checked_add(by);
+    writes.iter().fold(stored, |old, write| match write {
+        Write::Put { value, .. } => Some(value.clone()),
+        Write::Delete => None,
+        Write::Add { by, .. } => old.map(|old| sum(&old, *by).map_or(old, |sum| sum.to_string().into())),
+    })
 }

@@ -6,7 +6,7 @@ use futures_util::{Stream, stream};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// Time for which one request waits for a change. After it, a frozen member is noticed.
+/// Time for which one request waits for a change. Health checks notice a frozen member earlier.
 const WAIT: Duration = Duration::from_secs(10);
 
 /// Something that can be read with its version.
@@ -53,8 +53,13 @@ impl Client {
     ) -> Result<T> {
         let Some(since) = since else { return self.call(&request).await };
         let separator = if request.path.contains('?') { '&' } else { '?' };
-        request.path =
-            format!("{}{separator}since={}&wait={}s", request.path, segment(since), WAIT.as_secs());
+        request.path = format!("{}{separator}since={}", request.path, segment(since));
+        self.long_poll(request).await
+    }
+
+    /// Sends a read that has a query, and lets the member wait for a change.
+    pub(crate) async fn long_poll<T: DeserializeOwned>(&self, mut request: Request) -> Result<T> {
+        request.path = format!("{}&wait={}s", request.path, WAIT.as_secs());
         self.call_until(&request.wait(WAIT), after(self.timeout.saturating_add(WAIT))).await
     }
 }

@@ -148,6 +148,15 @@ async fn a_change_that_reached_nobody_is_not_applied() {
 }
 
 #[tokio::test]
+async fn a_long_poll_leaves_a_frozen_member_before_its_wait_is_over() {
+    let frozen = scripted(|_| None);
+    let healthy = responds(200, "1");
+    let client = client(&[&frozen.address, &healthy.address]).with_timeout(Duration::from_secs(2));
+    let poll = Request::new(Method::GET, "/").wait(Duration::from_secs(1_000));
+    assert_eq!(client.call_until::<u8>(&poll, after(Duration::from_secs(100))).await, Ok(1));
+}
+
+#[tokio::test]
 async fn a_slow_commit_gets_all_of_the_callers_time_but_a_frozen_member_does_not() {
     let frozen = scripted(|_| None);
     let slow = scripted(|request| {

@@ -12,9 +12,12 @@ pub(crate) fn require_python_with(packages: &[&str]) {
 }
 
 fn unittest(name: &str) {
+    run_module(&["unittest", name]);
+}
+
+fn run_module(words: &[&str]) {
     require_python_with(&["httpcore2", "anyio"]);
-    let output =
-        python().args(["-m", "unittest", name]).current_dir(package("tests")).output().expect("python3 runs");
+    let output = python().arg("-m").args(words).current_dir(package("tests")).output().expect("python3 runs");
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -22,6 +25,17 @@ fn unittest(name: &str) {
 #[test]
 fn the_client_and_its_documented_examples_work() {
     unittest("test_client");
+}
+
+#[test]
+fn commits_have_results_and_waiting_calls_block_no_others() {
+    unittest("test_commits");
+}
+
+#[test]
+fn the_fixture_gives_each_test_a_cluster() {
+    require_python_with(&["pytest"]);
+    run_module(&["pytest", "-p", "no:cacheprovider", "-p", "no:synod", "test_fixture.py"]);
 }
 
 #[test]

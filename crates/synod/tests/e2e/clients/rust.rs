@@ -1,6 +1,6 @@
 //! The Rust client. With `--lossy`, the first response to every idempotency key is lost.
 
-use super::{Cluster, TIMEOUT};
+use super::{Cluster, SYNOD, TIMEOUT};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use std::cell::Cell;
 use std::time::Duration;
@@ -114,6 +114,61 @@ async fn an_order_has_one_outcome_even_if_it_races_with_itself_or_is_refused() -
     bank.put("ann", "1").await?;
     assert_eq!(code(&client.transact_once("refused", withdraw).await), Some(ErrorCode::Overdraft));
     assert_eq!(bank.get("ann").await?, Some("1".into()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn many_keys_are_read_in_spite_of_their_size_and_with_own_additions() -> Result<()> {
+    let cluster = synod_client::testing::Cluster::start_program(SYNOD).await?;
+    let mut space = cluster.client.default_keyspace();
+    let large = Text::from("x".repeat(600_000));
+    for (key, value) in [("a", large.clone()), ("b", large.clone()), ("n", "10".into())] {
+        space.put(key, value).await?;
+    }
+    let function = async |tx: Transaction| {
+        tx.add("n", 1);
+        tx.put("m", "1");
+        tx.add("m", 2);
+        let scanned: Vec<_> = tx.scan("n").try_collect().await?;
+        assert_eq!(scanned, [("n".to_owned(), "11".into())]);
+        tx.get_many(&["n", "a", "absent", "b", "m", "n"]).await
+    };
+    let [n, m] = [Some("11".into()), Some("3".into())];
+    let expected = [n.clone(), Some(large.clone()), None, Some(large), m.clone(), n.clone()];
+    assert_eq!(cluster.client.transact(function).await?, expected);
+    assert_eq!([space.get("n").await?, space.get("m").await?], [n, m]);
+
+    let overdraw = async |tx: Transaction| -> Result<()> {
+        tx.add_at_least("n", -12, 0);
+        tx.put("n", "0");
+        Ok(())
+    };
+    assert_eq!(code(&cluster.client.transact(overdraw).await), Some(ErrorCode::Overdraft));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_order_gets_its_saga_and_the_result_of_its_participant_again() -> Result<()> {
+    let cluster = Cluster::start(&["--lossy"]);
+    let client = cluster.client();
+    let mut saga = Saga::new("ship");
+    saga.step("ship", "default", Operations::new().add("count", 10)).pivot();
+    let buy = async |tx: Transaction| -> Result<_> {
+        let read = tx.enlist("default", Operation::Get { key: "count".into() });
+        assert!(read.result().is_err());
+        let started = tx.start_saga(&saga);
+        increment(tx).await?;
+        Ok((read, started))
+    };
+    for (order, count) in [(Some("a"), "1"), (Some("a"), "1"), (None, "12")] {
+        let (read, started) = match order {
+            Some(order) => client.transact_once(order, buy).await?,
+            None => client.transact(buy).await?,
+        };
+        assert_eq!(read.result()?, serde_json::json!([count]));
+        assert_eq!(client.wait_for_saga(&started.result()?).await?.state, SagaState::Done);
+    }
+    assert_eq!(client.default_keyspace().get("count").await?, Some("22".into()));
     Ok(())
 }
 
