@@ -1,6 +1,7 @@
 """The client against real members, with lost responses and other interference."""
 
 import asyncio
+import datetime
 import json
 import os
 import queue
@@ -593,6 +594,15 @@ class Sagas(Case):
         found = self.db.sagas(order_id="order 4711", name_contains="overd", since=status.began)
         self.assertEqual([saga.id for saga in found], [status.id])
         self.assertEqual(list(self.db.sagas(order_id="order 4711", until=status.began)), [])
+
+    def test_a_saga_waits_for_a_duration_and_until_a_time(self):
+        until = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=0.3)
+        saga = synod.Saga("timed").wait("nap", 86_400).wait("soon", until=until)
+        saga_id = self.db.start_saga(saga.step("last", "bank", synod.put("woken", 1), pivot=True))
+        self.db.skip_wait(saga_id, "nap")
+        self.assertTrue(self.db.wait_for_saga(saga_id).done)
+        self.assertGreaterEqual(datetime.datetime.now(datetime.UTC), until)
+        self.assertRaises(ValueError, saga.wait, "naive", until=until.replace(tzinfo=None))
 
     def test_a_cancellation_can_be_repeated(self):
         saga_id = self.start_paused_saga("cancelled")

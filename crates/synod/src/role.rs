@@ -72,7 +72,7 @@ pub struct Subject {
     /// Kind of resource that the permission covers
     #[arg(value_name = "SCOPE")]
     pub kind: Kind,
-    /// Name of the keyspace or participant. For `consul-catalog`: `service` or `node`
+    /// Name of the keyspace, participant or step. For `consul-catalog`: `service` or `node`
     pub name: Option<String>,
     /// Cover only the keys or names with this prefix [default for a keyspace: all keys]
     #[arg(long, conflicts_with = "key")]
@@ -99,6 +99,8 @@ pub enum Kind {
     Transactions,
     /// --write starts sagas, and controls those that the user sees; --read shows those of all users
     Sagas,
+    /// Approve or refuse the steps of sagas that are called NAME
+    Approval,
     /// Any work at the external participant NAME, in transactions and sagas
     Participant,
     /// The event streams of members, with the keys and values of all users
@@ -123,6 +125,7 @@ impl Kind {
             Kind::Keyspace => Scope::Keyspace,
             Kind::Transactions => Scope::Transactions,
             Kind::Sagas => Scope::Sagas,
+            Kind::Approval => Scope::Approval,
             Kind::Participant => Scope::Participant,
             Kind::Events => Scope::Events,
             Kind::Coordinator => Scope::Coordinator,

@@ -211,6 +211,8 @@ class Client(Keys):
     sagas = iterating(AsyncClient.sagas)
     cancel_saga = blocking(AsyncClient.cancel_saga)
     approve_step = blocking(AsyncClient.approve_step)
+    refuse_step = blocking(AsyncClient.refuse_step)
+    skip_wait = blocking(AsyncClient.skip_wait)
     resume_saga = blocking(AsyncClient.resume_saga)
     complete_step = blocking(AsyncClient.complete_step)
     decline_step = blocking(AsyncClient.decline_step)

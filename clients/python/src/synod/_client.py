@@ -17,7 +17,7 @@ from ._lock import AsyncLock, Holder, hold, lock_path, read_holders
 from ._network import AsyncNetwork, BlockingNetwork
 from ._order import make_order
 from ._saga import Saga
-from ._saga_status import SagaState, SagaStatus, decode_status, intervene, read_status, wait_for_end
+from ._saga_status import SagaState, SagaStatus, decide, decode_status, intervene, read_status, wait_for_end
 from ._session import DEFAULT_KEYSPACE, Consistency, Session
 from ._text import Value, encode, milliseconds, present, segment
 from ._transaction import AsyncTransaction, Call
@@ -188,13 +188,23 @@ class AsyncClient(AsyncKeys):
 
         await intervene(self._transport, saga_id, "cancel", is_cancelled)
 
-    async def approve_step(self, saga_id: str, step: str) -> None:
-        """Starts a step that waits for approval, unless it has started already."""
+    async def approve_step(self, saga_id: str, step: str, value: object = None) -> None:
+        """Approves a step that waits for a person, or will. It is safe to call again.
 
-        def has_started(saga: SagaStatus) -> bool:
-            return saga.steps.get(step) not in (None, "pending", "paused")
+        `value` is JSON, and becomes the output of a step from `Saga.approval`.
+        """
+        await decide(self._transport, saga_id, step, "approve", {"value": value})
 
-        await intervene(self._transport, saga_id, f"steps/{segment(step)}/resume", has_started)
+    async def refuse_step(self, saga_id: str, step: str, why: str) -> None:
+        """Refuses a step that waits for a person, which compensates the saga. It is safe to call again."""
+        await decide(self._transport, saga_id, step, "refuse", {"why": why})
+
+    async def skip_wait(self, saga_id: str, step: str) -> None:
+        """Lets the time of a step's wait run out, now or when it begins. It needs the role `root`.
+
+        A timer ends, and an approval misses its deadline.
+        """
+        await decide(self._transport, saga_id, step, "skip-wait", None)
 
     async def resume_saga(self, saga_id: str) -> None:
         """Ends a saga's suspension after a restore. Check its services first: steps may have run since."""

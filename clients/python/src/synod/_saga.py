@@ -1,6 +1,8 @@
 """Plans of sagas."""
 
+import math
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any, Self
 
 from ._text import Value, encode, milliseconds
@@ -94,21 +96,51 @@ class Saga:
 
         Once the `pivot` is done the saga cannot be undone, so only earlier steps need a compensation.
         `timeout` limits one attempt, and `deadline` all of them, in seconds. A step that `waits_for_person`
-        starts only after `approve_step`.
+        starts only after `approve_step`, and a `deadline` also limits that wait.
         """
-        self.steps.append(
-            {
-                "name": name,
-                "service": service,
-                "action": wrap(action),
-                "compensation": None if compensation is None else wrap(compensation),
-                "after": [step["name"] for step in self.steps[-1:]] if after is None else list(after),
-                "pivot": pivot,
-                "waits-for-person": waits_for_person,
-                "timeout-ms": None if timeout is None else round(timeout * 1000),
-                "deadline-ms": None if deadline is None else round(deadline * 1000),
-            }
-        )
+        fields: dict[str, object] = {
+            "service": service,
+            "action": wrap(action),
+            "compensation": None if compensation is None else wrap(compensation),
+            "waits-for-person": waits_for_person,
+            "timeout-ms": None if timeout is None else round(timeout * 1000),
+            "deadline-ms": None if deadline is None else round(deadline * 1000),
+        }
+        return self._append(name, fields, after, pivot)
+
+    def wait(
+        self,
+        name: str,
+        seconds: float | None = None,
+        *,
+        until: datetime | None = None,
+        after: Sequence[str] | None = None,
+        pivot: bool = False,
+    ) -> Self:
+        """Adds a step that waits for some seconds, or until a time with a time zone."""
+        if seconds is not None and until is None:
+            if not 0 <= seconds < math.inf:
+                raise ValueError(f"The wait {seconds} is invalid. Use zero or more seconds.")
+            return self._append(name, {"wait-ms": math.ceil(seconds * 1000)}, after, pivot)
+        if until is None or seconds is not None:
+            raise TypeError("Pass either `seconds` or `until`.")
+        if until.utcoffset() is None:
+            raise ValueError("`until` has no time zone. Add one, for example with `astimezone()`.")
+        return self._append(name, {"wait-until-ms": math.ceil(until.timestamp() * 1000)}, after, pivot)
+
+    def approval(
+        self, name: str, *, deadline: float, after: Sequence[str] | None = None, pivot: bool = False
+    ) -> Self:
+        """Adds a step that waits for `approve_step`, whose value is its output.
+
+        The saga is compensated by `refuse_step`, or if nobody approves within `deadline` seconds.
+        """
+        fields: dict[str, object] = {"waits-for-person": True, "deadline-ms": round(deadline * 1000)}
+        return self._append(name, fields, after, pivot)
+
+    def _append(self, name: str, fields: dict[str, object], after: Sequence[str] | None, pivot: bool) -> Self:
+        earlier = [step["name"] for step in self.steps[-1:]] if after is None else list(after)
+        self.steps.append({"name": name, **fields, "after": earlier, "pivot": pivot})
         return self
 
 

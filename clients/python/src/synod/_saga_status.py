@@ -132,5 +132,13 @@ async def intervene(
         raise
 
 
+async def decide(
+    transport: Transport, saga_id: str, step: str, action: str, body: dict[str, object] | None
+) -> None:
+    """Ends the wait of a step. The cluster accepts a repetition."""
+    path = f"{saga_path(saga_id)}/steps/{segment(step)}/{action}"
+    await transport.call(Request("POST", path, body, effect=Effect.IDEMPOTENT), transport.begin())
+
+
 def saga_path(saga_id: str) -> str:
     return f"/v1/sagas/{segment(saga_id)}"

@@ -174,7 +174,8 @@ fn participant(input: &[u8]) -> bool {
     let _ = http::Request::parse("GET", &String::from_utf8_lossy(input), Default::default(), Bytes::new());
     let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
     let ops = value["ops"].as_array().is_some_and(|ops| ops::read(ops).is_ok() | outline(ops).is_ok());
-    let step = Planned { name: "a", after: Vec::new(), action: &value, compensation: Some(&value) };
+    let step =
+        Planned { is_timer: false, name: "a", after: Vec::new(), action: &value, compensation: Some(&value) };
     let _ = check(&[step]);
     described || ops || Envelope::decode(input).is_ok()
 }

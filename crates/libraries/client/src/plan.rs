@@ -14,7 +14,7 @@
 //! ```
 
 use crate::request::millis;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_api::sagas::{self, SagaRequest, StepOperation};
 
 pub use synod_api::sagas::{Amount, Operand, Output, Piece, Post, Work};
@@ -31,14 +31,35 @@ impl Saga {
 
     /// Adds a step after the previous one: a [`Post`] at an HTTP service, or [`Operations`] at a keyspace.
     pub fn step(&mut self, name: &str, service: &str, action: impl Into<Work>) -> Step<'_> {
+        let action = action.into().into();
+        self.push(name, sagas::Step { service: service.to_owned(), action, ..sagas::Step::default() })
+    }
+
+    /// Adds a step that waits for a duration of at most 365 days.
+    pub fn wait(&mut self, name: &str, duration: Duration) -> Step<'_> {
+        self.push(name, sagas::Step { wait_ms: Some(millis(duration)), ..sagas::Step::default() })
+    }
+
+    /// Adds a step that waits until the cluster's clock shows a time.
+    pub fn wait_until(&mut self, name: &str, time: SystemTime) -> Step<'_> {
+        let wait_until_ms = Some(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()));
+        self.push(name, sagas::Step { wait_until_ms, ..sagas::Step::default() })
+    }
+
+    /// Adds a step that waits for an [approval](crate::Client::approve_saga_with), whose value is its output.
+    /// A refusal or the deadline compensates the saga.
+    pub fn approval(&mut self, name: &str, deadline: Duration) -> Step<'_> {
+        let deadline_ms = Some(millis(deadline));
+        self.push(name, sagas::Step { waits_for_person: true, deadline_ms, ..sagas::Step::default() })
+    }
+
+    fn push(&mut self, name: &str, step: sagas::Step) -> Step<'_> {
         let steps = &mut self.0.steps;
         let index = steps.len();
         steps.push(sagas::Step {
             name: name.to_owned(),
-            service: service.to_owned(),
-            action: action.into().into(),
             after: steps.last().map(|previous| previous.name.clone()).into_iter().collect(),
-            ..sagas::Step::default()
+            ..step
         });
         Step(&mut steps[index])
     }
@@ -74,7 +95,8 @@ impl Step<'_> {
         self
     }
 
-    /// Lets the step start only when somebody approves it.
+    /// Lets the step start only when somebody approves it. A [deadline](Step::deadline) also limits that
+    /// wait.
     pub fn waits_for_person(&mut self) -> &mut Self {
         self.0.waits_for_person = true;
         self

@@ -6,8 +6,9 @@ use crate::request::Effect;
 use crate::{Client, Error, Order, Request, Result, Saga, SagaState, SagaStatus, new_key, segment};
 use futures_util::{Stream, TryStreamExt, stream};
 use http::Method;
+use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use synod_api::sagas::{SagaAccepted, SagaPage, SagaRequest};
+use synod_api::sagas::{ApproveStep, RefuseStep, SagaAccepted, SagaPage, SagaRequest};
 
 /// Time for which one request waits for the end of a saga. A member that is cut off never sees that end.
 const POLL: Duration = Duration::from_secs(5);
@@ -101,25 +102,49 @@ impl Client {
     /// # Errors
     /// As [`Client::call`]. It is refused once the pivot has started, and for a saga from a backup.
     pub async fn cancel_saga(&self, id: &str) -> Result<()> {
-        self.intervene(id, "cancel").await
-    }
-
-    /// Lets a step start that waits for a person.
-    ///
-    /// # Errors
-    /// As [`Client::call`]. It is refused before the step waits, and for a saga from a backup.
-    pub async fn approve_saga(&self, id: &str, step: &str) -> Result<()> {
-        self.intervene(id, &format!("steps/{}/resume", segment(step))).await
-    }
-
-    async fn intervene(&self, id: &str, action: &str) -> Result<()> {
-        // Either action would also end the pause after a restore, which is an operator's decision.
+        // It would also end the pause after a restore, which is an operator's decision.
         if self.saga(id).await?.restored {
             return Err(Error::Invalid(format!(
                 "the saga {id} was restored from a backup: ask an operator to run `synod saga resume`"
             )));
         }
-        let request = Request::new(Method::POST, format!("/v1/sagas/{}/{action}", segment(id)));
+        self.intervene(Request::new(Method::POST, format!("/v1/sagas/{}/cancel", segment(id)))).await
+    }
+
+    /// Approves a step that waits for a person, or will. It is safe to call again.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. It is refused once the saga is being compensated.
+    pub async fn approve_saga(&self, id: &str, step: &str) -> Result<()> {
+        self.approve_saga_with(id, step, Value::Null).await
+    }
+
+    /// Like [`Client::approve_saga`], with the output of an [approval](Saga::approval).
+    ///
+    /// # Errors
+    /// Also if the step was approved with another value.
+    pub async fn approve_saga_with(&self, id: &str, step: &str, value: impl Into<Value>) -> Result<()> {
+        self.intervene(step_request(id, step, "approve").json(&ApproveStep { value: value.into() })).await
+    }
+
+    /// Refuses a step that waits for a person, which compensates the saga. It is safe to call again.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. It is too late after an approval, and once the pivot has started.
+    pub async fn refuse_saga(&self, id: &str, step: &str, why: &str) -> Result<()> {
+        self.intervene(step_request(id, step, "refuse").json(&RefuseStep { why: why.to_owned() })).await
+    }
+
+    /// Lets the time of a step's wait run out, now or when it begins: a timer ends, and an approval misses
+    /// its deadline. It is for tests and administrators.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. It needs the role `root`.
+    pub async fn skip_saga_wait(&self, id: &str, step: &str) -> Result<()> {
+        self.intervene(step_request(id, step, "skip-wait")).await
+    }
+
+    async fn intervene(&self, request: Request) -> Result<()> {
         self.without_sequencer().call::<SagaAccepted>(&request.effect(Effect::Idempotent)).await.map(drop)
     }
 
@@ -144,4 +169,8 @@ impl Client {
             }
         }
     }
+}
+
+fn step_request(id: &str, step: &str, action: &str) -> Request {
+    Request::new(Method::POST, format!("/v1/sagas/{}/steps/{}/{action}", segment(id), segment(step)))
 }

@@ -26,9 +26,11 @@ pub struct SagaRequest {
 pub struct Step {
     /// Name of the step, unique in its saga.
     pub name: String,
-    /// A linearizable or sequential keyspace, or a registered HTTP service.
+    /// A linearizable or sequential keyspace, or a registered HTTP service. A step that only waits has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub service: String,
-    /// The step's `Work`.
+    /// The step's `Work`. A step that only waits has none.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
     pub action: Value,
     /// `Work` that undoes the action. It can also use the output of its own step. Null for the pivot and
     /// later steps.
@@ -39,9 +41,16 @@ pub struct Step {
     /// True if the saga can no longer be compensated once this step is done.
     #[serde(default)]
     pub pivot: bool,
-    /// True if the step starts only when somebody approves it.
+    /// True if the step starts only when somebody approves it. Without an action, it needs `deadline-ms`, and
+    /// its output is the value of the approval.
     #[serde(default)]
     pub waits_for_person: bool,
+    /// Duration for which a step without an action waits, at most 365 days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_ms: Option<u64>,
+    /// Time since 1970 until which a step without an action waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_until_ms: Option<u64>,
     /// Time after which an attempt without a response has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
@@ -52,7 +61,7 @@ pub struct Step {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff_max_ms: Option<u64>,
     /// Time after which the action is given up and compensated. The pivot, later steps and compensations
-    /// continue, and count as stuck.
+    /// continue, and count as stuck. If it is given, it also limits the wait for an approval.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<u64>,
 }
@@ -355,7 +364,7 @@ names!(
     pub enum StepState {
         /// It waits for earlier steps.
         Pending = "pending",
-        /// Its action is in progress.
+        /// Its action is in progress, or its timer runs.
         Started = "started",
         /// Its action has taken effect.
         Done = "done",
@@ -377,7 +386,7 @@ names!(
 pub struct StepStatus {
     /// Name of the step.
     pub name: String,
-    /// Its keyspace or HTTP service.
+    /// Its keyspace or HTTP service. Empty if it only waits.
     pub service: String,
     /// State of the step.
     pub state: StepState,
@@ -443,6 +452,25 @@ pub struct SagaPage {
     /// Value of `after` for the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+/// Approval of a step that waits for a person.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ApproveStep {
+    /// Output of the step, if it has no action.
+    #[serde(default)]
+    pub value: Value,
+}
+
+/// Refusal of a step that waits for a person.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RefuseStep {
+    /// Reason, for the saga's history.
+    pub why: String,
 }
 
 /// Request to end a step without its service.

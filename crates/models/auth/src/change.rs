@@ -2,7 +2,7 @@
 
 use super::{Auth, LOGOUTS, ROLES, ROOT, SASL_SECRET_BYTES, USERS, has_role, stored_key};
 use crate::proto::permission::Type;
-use crate::proto::{Permission, Role, Settings, User, UserAddOptions};
+use crate::proto::{Permission, Role, Scope, Settings, User, UserAddOptions};
 use crate::{AUTH, AuthError, AuthLimit};
 use bytes::Bytes;
 use prost::Message;
@@ -84,6 +84,12 @@ impl Auth {
             }
             Change::AddRole { role } => self.add_role(role)?,
             Change::DeleteRole { role } => self.delete_role(&role)?,
+            Change::GrantPermission { permission: Some(permission), .. }
+                if permission.scope == Scope::Approval as i32 && version < Versions::SECOND =>
+            {
+                let why = "the permission `approval` needs a finalized upgrade: run `synod upgrade finalize`";
+                return Err(AuthError::Invalid(why.into()));
+            }
             Change::GrantPermission { role: name, permission } => {
                 let role = self.roles.get_mut(&name).ok_or(AuthError::RoleNotFound)?;
                 grant_permission(role, permission.ok_or(AuthError::PermissionNotGiven)?)?;

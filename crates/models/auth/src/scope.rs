@@ -3,7 +3,7 @@
 use crate::proto::{Permission, Role, Scope};
 use crate::{AuthError, NameKind};
 
-/// Maximum length of the name of a permission's keyspace or participant, in bytes.
+/// Maximum length of the name of a permission's keyspace, participant or step, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
 impl Scope {
@@ -14,6 +14,7 @@ impl Scope {
             Scope::Keyspace => "keyspace",
             Scope::Transactions => "transactions",
             Scope::Sagas => "sagas",
+            Scope::Approval => "approval",
             Scope::Participant => "participant",
             Scope::Events => "events",
             Scope::Coordinator => "coordinator",
@@ -39,7 +40,7 @@ impl Scope {
     }
 
     fn has_name(self) -> bool {
-        matches!(self, Scope::Keyspace | Scope::Participant | Scope::Coordinator)
+        matches!(self, Scope::Keyspace | Scope::Participant | Scope::Coordinator | Scope::Approval)
     }
 }
 

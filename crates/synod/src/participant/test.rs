@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, TxnId, one_line};
-use synod_protocols::saga::{self, Given, Message, SagaId};
+use synod_protocols::saga::{self, Given, Message, SagaId, ServiceFloor};
 use synod_server::participants::reservations::{Reply, Request};
 use synod_server::participants::{Credentials, DECLINED, HttpService, service_work};
 use synod_server::tls::Identity;
@@ -436,14 +436,29 @@ impl Tester {
     fn action(&self, saga: u64) -> Message {
         let floor = SagaId(1);
         let work = self.saga_sample().action.to_string().into();
-        Message::Act { floor, saga: SagaId(saga), step: STEP.into(), work, given: Vec::new(), is_final: true }
+        Message::Act {
+            floor,
+            service_floor: ServiceFloor::LOWEST,
+            saga: SagaId(saga),
+            step: STEP.into(),
+            work,
+            given: Vec::new(),
+            is_final: true,
+        }
     }
 
     async fn compensate(&self, saga: u64, output: Option<Bytes>) -> Checked {
         let floor = SagaId(1);
         let work = self.saga_sample().compensation.to_string().into();
         let given = output.map(|output| Given { step: STEP.into(), output }).into_iter().collect();
-        let message = Message::Compensate { floor, saga: SagaId(saga), step: STEP.into(), work, given };
+        let message = Message::Compensate {
+            floor,
+            service_floor: ServiceFloor::LOWEST,
+            saga: SagaId(saga),
+            step: STEP.into(),
+            work,
+            given,
+        };
         self.ask_beside_copies("a compensation", message).await.map(drop)
     }
 

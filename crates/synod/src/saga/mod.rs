@@ -1,5 +1,6 @@
 //! `synod saga`: long transactions whose steps can be compensated.
 
+mod decisions;
 mod parameters;
 mod plan;
 mod show;
@@ -12,13 +13,14 @@ use crate::keys::Fencing;
 use crate::out::inline;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
+use decisions::{SagaApprove, SagaRefuse, SagaSkipWait};
 use http::Method;
 use serde_json::Value;
 use show::{SagaList, drawn, list, show};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_api::sagas::{
-    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaRequest, SagaState, StepState, StepStatus,
+    ResolveStep, Saga, SagaAccepted, SagaRequest, SagaState, Step, StepState, StepStatus,
 };
 
 pub const EXAMPLE: &str = "\
@@ -37,8 +39,11 @@ Examples:
   synod saga show s1
   # Compensate the steps that are done
   synod saga cancel s1
-  # Start a step that has `waits-for-person`
+  # Decide on a step that has `waits-for-person`
   synod saga approve s1 --step ship
+  synod saga refuse s1 --step ship --why 'the address is wrong'
+  # End a timer now
+  synod saga skip-wait s1 --step cool-off
   # Retry a stuck step once its service is repaired, or resolve it manually
   synod saga list --state stuck
   synod saga retry s1
@@ -68,8 +73,12 @@ pub enum SagaCommand {
     /// Cancel a saga and compensate its completed steps, unless its pivot (the point of no return) has
     /// started
     Cancel(SagaDecision),
-    /// Start a step that waits for approval
-    Approve(SagaStep),
+    /// Approve a step that waits for a person, or will
+    Approve(SagaApprove),
+    /// Refuse a step that waits for a person, which compensates the saga
+    Refuse(SagaRefuse),
+    /// Let the time of a step's wait run out: a timer ends, and an approval misses its deadline
+    SkipWait(SagaSkipWait),
     /// Retry a stuck or failing step now
     Retry(SagaStep),
     /// Resume a saga after a restore or a recovery
@@ -172,14 +181,6 @@ pub struct SagaStep {
     pub cluster: Cluster,
 }
 
-/// Reason for sending a step's request now. The API has one route for both, but a retry must never start a
-/// step that nobody has approved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StepAction {
-    Approve,
-    Retry,
-}
-
 pub fn run(command: &SagaCommand) -> Done {
     match command {
         SagaCommand::Run(options) => begin(options),
@@ -187,8 +188,10 @@ pub fn run(command: &SagaCommand) -> Done {
         SagaCommand::List(options) => list(options),
         SagaCommand::Show(options) => show(options),
         SagaCommand::Cancel(options) => cancel(options),
-        SagaCommand::Approve(options) => continue_step(options, StepAction::Approve),
-        SagaCommand::Retry(options) => continue_step(options, StepAction::Retry),
+        SagaCommand::Approve(options) => decisions::approve(options),
+        SagaCommand::Refuse(options) => decisions::refuse(options),
+        SagaCommand::SkipWait(options) => decisions::skip_wait(options),
+        SagaCommand::Retry(options) => retry(options),
         SagaCommand::Resume(options) => resume(options),
         SagaCommand::Resolve(options) => resolve(options),
     }
@@ -213,19 +216,36 @@ fn check(options: &SagaCheck) -> Done {
     let mut rows = Vec::new();
     for step in &request.steps {
         let compensation = step.compensation.as_ref().map(|it| format!("compensated by {}", work(it)));
-        rows.push(row!["", step.name, step.service, work(&step.action)]);
-        rows.push(row!["", "", "", compensation.as_deref().unwrap_or("no compensation")]);
+        if step.service.is_empty() {
+            rows.push(row!["", step.name, "", wait(step).unwrap_or_default()]);
+        } else {
+            rows.push(row!["", step.name, step.service, work(&step.action)]);
+            rows.push(row!["", "", "", compensation.as_deref().unwrap_or("no compensation")]);
+        }
         let after = &step.after;
         let order = match after.is_empty() {
             true => "begins immediately".to_owned(),
             false => format!("after {}", after.join(", ")),
         };
         let pivot = if step.pivot { ", pivot: no compensation after this step" } else { "" };
-        let person = if step.waits_for_person { ", waits for approval" } else { "" };
+        let person =
+            wait(step).filter(|_| !step.service.is_empty()).map(|it| format!(", {it}")).unwrap_or_default();
         rows.push(row!["", "", "", format!("{order}{person}{pivot}")]);
     }
     print!("{}", table::format(rows));
     Ok(())
+}
+
+fn wait(step: &Step) -> Option<String> {
+    let span = |millis| humantime::format_duration(Duration::from_millis(millis));
+    let time = |millis| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(millis));
+    match (step.wait_ms, step.wait_until_ms, step.deadline_ms) {
+        (Some(duration), ..) => Some(format!("waits for {}", span(duration))),
+        (_, Some(until), _) => Some(format!("waits until {}", time(until))),
+        _ if !step.waits_for_person => None,
+        (.., Some(deadline)) => Some(format!("waits for approval for at most {}", span(deadline))),
+        _ => Some("waits for approval".to_owned()),
+    }
 }
 
 fn work(work: &Value) -> String {
@@ -313,19 +333,16 @@ fn cancel(options: &SagaDecision) -> Done {
     Ok(())
 }
 
-fn continue_step(SagaStep { id, step, yes, cluster }: &SagaStep, action: StepAction) -> Done {
+fn retry(SagaStep { id, step, yes, cluster }: &SagaStep) -> Done {
     let saga = fetch(cluster, id)?;
-    let step = select_step(&saga, step.as_deref(), action).map_err(Failure::No)?;
+    let step = select_step(&saga, step.as_deref()).map_err(Failure::No)?;
     confirm_restored(&saga, RESUME_ADVICE, *yes)?;
 
     let path = format!("/v1/sagas/{}/steps/{}/resume", segment(id), segment(step));
     let answer: SagaAccepted = api::call(cluster, Method::POST, &path)?;
-    match action {
-        _ if cluster.json => print_json(&answer),
-        StepAction::Approve => println!("Approved step {} of saga {id}.", inline(step)),
-        StepAction::Retry => {
-            println!("Retried step {}. `synod saga show {id}` shows the result.", inline(step))
-        }
+    match cluster.json {
+        true => print_json(&answer),
+        false => println!("Retried step {}. `synod saga show {id}` shows the result.", inline(step)),
     }
     Ok(())
 }
@@ -347,7 +364,7 @@ fn resume(SagaDecision { id, yes, cluster }: &SagaDecision) -> Done {
     }
 
     println!("Resumed saga {id}.");
-    for name in steps_for(&saga, StepAction::Approve).into_iter().map(inline) {
+    for name in decisions::waiting(&saga).into_iter().map(inline) {
         println!("{name} still waits for `synod saga approve {id} --step {name}`.");
     }
     Ok(())
@@ -376,34 +393,24 @@ fn resolve(options: &SagaResolve) -> Done {
     Ok(())
 }
 
-/// Returns the named step if the action applies to it, or without a name the only such step.
-fn select_step<'a>(saga: &'a Saga, wanted: Option<&str>, action: StepAction) -> Result<&'a str, String> {
-    let mut names = steps_for(saga, action);
+/// Returns the named step if it can be retried, or without a name the only such step. The route would also
+/// approve an action, so one that waits for approval is left out.
+fn select_step<'a>(saga: &'a Saga, wanted: Option<&str>) -> Result<&'a str, String> {
+    let applies = |step: &&StepStatus| match step.state {
+        StepState::Paused => step.attempts > 0,
+        StepState::Started | StepState::Undoing => !step.service.is_empty(),
+        _ => false,
+    };
+    let mut names = Vec::from_iter(saga.steps.iter().filter(applies).map(|step| step.name.as_str()));
     names.retain(|name| wanted.is_none_or(|wanted| wanted == *name));
 
     let id = &saga.saga;
-    let verb = if action == StepAction::Approve { "approve" } else { "retry" };
     let named = wanted.map(|name| format!(" `{name}`")).unwrap_or_default();
     match names[..] {
         [one] => Ok(one),
-        [] => Err(format!("{id} has no step{named} to {verb}. See `synod saga show {id}`.")),
-        _ => Err(format!("{id} has several steps to {verb}. Choose one with --step: {}.", names.join(", "))),
+        [] => Err(format!("{id} has no step{named} to retry. See `synod saga show {id}`.")),
+        _ => Err(format!("{id} has several steps to retry. Choose one with --step: {}.", names.join(", "))),
     }
-}
-
-/// Returns the names of the steps to which an action applies.
-fn steps_for(saga: &Saga, action: StepAction) -> Vec<&str> {
-    let applies = |step: &&StepStatus| {
-        let is_start =
-            |event: &SagaEvent| event.event == "started" && event.step.as_ref() == Some(&step.name);
-        let has_started = step.attempts > 0 || saga.history.iter().any(is_start);
-        match step.state {
-            StepState::Paused if !has_started => action == StepAction::Approve,
-            StepState::Paused | StepState::Started | StepState::Undoing => action == StepAction::Retry,
-            _ => false,
-        }
-    };
-    saga.steps.iter().filter(applies).map(|step| step.name.as_str()).collect()
 }
 
 #[cfg(test)]
@@ -427,16 +434,16 @@ mod tests {
     fn a_step_is_either_approved_or_retried() {
         let mut saga = saga();
         saga.steps[0].state = StepState::Paused;
-        assert_eq!(select_step(&saga, None, StepAction::Approve), Ok("ship"));
-        assert_eq!(select_step(&saga, None, StepAction::Retry), Ok("take"));
-        assert!(select_step(&saga, Some("ship"), StepAction::Retry).is_err());
+        assert_eq!(decisions::waiting(&saga), ["ship"]);
+        assert_eq!(select_step(&saga, None), Ok("take"));
+        assert!(select_step(&saga, Some("ship")).is_err());
     }
 
     #[test]
     fn one_of_several_steps_must_be_named() {
         let mut saga = saga();
         saga.steps.iter_mut().for_each(|step| step.state = StepState::Started);
-        assert!(select_step(&saga, None, StepAction::Retry).expect_err("two").contains("take, ship"));
-        assert_eq!(select_step(&saga, Some("ship"), StepAction::Retry), Ok("ship"));
+        assert!(select_step(&saga, None).expect_err("two").contains("take, ship"));
+        assert_eq!(select_step(&saga, Some("ship")), Ok("ship"));
     }
 }

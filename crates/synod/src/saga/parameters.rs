@@ -1,4 +1,4 @@
-//! Parameters of saga files: `{{NAME}}` in the strings of actions and compensations.
+//! Parameters of saga files: `{{NAME}}` in the strings of actions, compensations and waits.
 //!
 //! Values are inserted after the work was parsed. So a value cannot add an operation, a reference to an
 //! output or a segment of a path.
@@ -65,6 +65,11 @@ impl Parameters {
         let Some(post) = work.get_mut("post") else { return Ok(()) };
         post["path"] = self.text(post["path"].as_str().unwrap_or_default(), segment)?.into();
         post.get_mut("body").map_or(Ok(()), |body| self.fill_body(body))
+    }
+
+    /// Inserts the values into the text of a duration or a time.
+    pub fn fill_time(&self, text: &str) -> Result<String, String> {
+        self.text(text, str::to_owned)
     }
 
     fn fill_text(&self, value: &mut Value) -> Result<(), String> {

@@ -12,13 +12,15 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use synod_api::sagas::{self as api, SagaRequest};
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
-use synod_protocols::saga::{Plan, PlanError, Retry, Step};
+use synod_protocols::saga::{Plan, PlanError, Retry, Step, Wait};
 use synod_protocols::types::NodeId;
 use synod_server::parse_duration;
+use synod_server::participants::waits;
 use toml::Spanned;
+use toml::value::{Datetime, Offset};
 
 /// Maximum size of a file in bytes: twice the maximum size of a plan.
 pub const FILE_BYTES_MAX: u64 = 2 << 20;
@@ -48,8 +50,8 @@ struct SagaForm {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct StepForm {
     name: Spanned<String>,
-    service: Spanned<String>,
-    action: Spanned<toml::Value>,
+    service: Option<Spanned<String>>,
+    action: Option<Spanned<toml::Value>>,
     compensation: Option<Spanned<toml::Value>>,
     #[serde(default)]
     after: Vec<Spanned<String>>,
@@ -57,6 +59,8 @@ struct StepForm {
     pivot: bool,
     #[serde(default)]
     waits_for_person: bool,
+    wait: Option<Spanned<String>>,
+    wait_until: Option<Spanned<toml::Value>>,
     timeout: Option<Spanned<String>>,
     backoff: Option<Spanned<String>>,
     backoff_max: Option<Spanned<String>>,
@@ -80,8 +84,8 @@ pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
     for step in &form.steps {
         let span = step.span();
         let step = step.get_ref();
-        for (what, name) in [("step", &step.name), ("service", &step.service)] {
-            if name.get_ref().is_empty() {
+        for (what, name) in [("step", Some(&step.name)), ("service", step.service.as_ref())] {
+            if let Some(name) = name.filter(|name| name.get_ref().is_empty()) {
                 return Err(at(name.span(), format!("the name of a {what} is empty")));
             }
         }
@@ -89,7 +93,7 @@ pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
             work(form.get_ref(), &parameters)
                 .map_err(|why| at(form.span(), format!("the {what} of {:?}: {why}", step.name.get_ref())))
         };
-        let action = work(&step.action, "action")?;
+        let action = step.action.as_ref().map(|form| work(form, "action")).transpose()?.unwrap_or_default();
         let compensation = step.compensation.as_ref().map(|form| work(form, "compensation")).transpose()?;
         let time = |text: &Option<Spanned<String>>| {
             let parse = |it: &Spanned<String>| {
@@ -97,27 +101,43 @@ pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
             };
             text.as_ref().map(parse).transpose()
         };
-        steps.push(Read {
+        let wait = step.wait.as_ref().map(|it| {
+            let text = parameters.fill_time(it.get_ref());
+            text.and_then(|text| parse_duration(&text).map_err(|why| why.to_string()))
+                .map_err(|why| at(it.span(), why))
+        });
+        let wait_until = step
+            .wait_until
+            .as_ref()
+            .map(|it| parse_time(it.get_ref(), &parameters).map_err(|why| at(it.span(), why)));
+        let read = Read {
             form: step,
             span,
+            wait: wait.transpose()?,
+            wait_until: wait_until.transpose()?,
             action,
             compensation,
             timeout: time(&step.timeout)?,
             backoff: time(&step.backoff)?,
             backoff_max: time(&step.backoff_max)?,
             deadline: time(&step.deadline)?,
-        });
+        };
+        waits::of(&read.step()).map_err(|why| at(read.span.clone(), why))?;
+        steps.push(read);
     }
     plan(&steps).check().map_err(|error| {
         let (span, words) = taught(&error, &steps);
         at(span.unwrap_or(0..0), words)
     })?;
+    if steps.iter().all(|step| step.action.is_null()) {
+        return Err(at(0..0, waits::NO_ACTION.into()));
+    }
     let planned: Vec<Planned<'_>> = steps.iter().map(Read::planned).collect();
     outputs::check(&planned).map_err(|Misuse { step, is_compensation, why }| {
         let form = steps[step].form;
         let (what, place) = match &form.compensation {
             Some(compensation) if is_compensation => ("compensation", compensation.span()),
-            _ => ("action", form.action.span()),
+            _ => ("action", form.action.as_ref().map_or(0..0, Spanned::span)),
         };
         at(place, format!("the {what} of {:?}: {why}", steps[step].name()))
     })?;
@@ -125,7 +145,8 @@ pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
 }
 
 const FORM: &str = "a saga has a name, and a [[step]] table for each step with the keys name, service, \
-    action, compensation, after, pivot, waits-for-person, timeout, backoff, backoff-max and deadline";
+    action, compensation, after, pivot, waits-for-person, wait, wait-until, timeout, backoff, backoff-max \
+    and deadline";
 
 /// A step whose action and compensation were parsed.
 struct Read<'a> {
@@ -137,11 +158,22 @@ struct Read<'a> {
     backoff: Option<Duration>,
     backoff_max: Option<Duration>,
     deadline: Option<Duration>,
+    wait: Option<Duration>,
+    /// Time since 1970.
+    wait_until: Option<Duration>,
 }
 
 impl Read<'_> {
     fn name(&self) -> &str {
         self.form.name.get_ref()
+    }
+
+    fn service(&self) -> &str {
+        self.form.service.as_ref().map_or("", |name| name.get_ref())
+    }
+
+    fn wait(&self) -> Wait {
+        waits::of(&self.step()).expect("it was checked when the step was read")
     }
 
     fn planned(&self) -> Planned<'_> {
@@ -150,19 +182,22 @@ impl Read<'_> {
             after: self.form.after.iter().map(|name| name.get_ref().as_str()).collect(),
             action: &self.action,
             compensation: self.compensation.as_ref(),
+            is_timer: self.wait().is_timer(),
         }
     }
 
     fn step(&self) -> api::Step {
-        let millis = |time: Duration| time.as_millis() as u64;
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         api::Step {
             name: self.name().to_owned(),
-            service: self.form.service.get_ref().clone(),
+            service: self.service().to_owned(),
             action: self.action.clone(),
             compensation: self.compensation.clone(),
             after: self.form.after.iter().map(|name| name.get_ref().clone()).collect(),
             pivot: self.form.pivot,
             waits_for_person: self.form.waits_for_person,
+            wait_ms: self.wait.map(millis),
+            wait_until_ms: self.wait_until.map(millis),
             timeout_ms: self.timeout.map(millis),
             backoff_ms: self.backoff.map(millis),
             backoff_max_ms: self.backoff_max.map(millis),
@@ -187,17 +222,17 @@ fn plan(steps: &[Read<'_>]) -> Plan {
     let mut services: LiteMap<&str, u64> = LiteMap::new();
     for step in steps {
         let next = services.len() as u64 + 1;
-        services.entry(step.form.service.get_ref()).or_insert(next);
+        services.entry(step.service()).or_insert(next);
     }
     let bytes = |work: &Value| Bytes::from(work.to_string());
     let step = |step: &Read<'_>| Step {
         name: step.name().into(),
-        service: NodeId(services[&step.form.service.get_ref().as_str()]),
+        service: NodeId(services[&step.service()]),
         action: bytes(&step.action),
         compensation: step.compensation.as_ref().map(bytes),
         after: step.form.after.iter().map(|name| name.get_ref().clone()).collect(),
         is_pivot: step.form.pivot,
-        waits_for_person: step.form.waits_for_person,
+        wait: step.wait(),
         retry: step.retry(),
     };
     Plan::new(steps.iter().map(step).collect())
@@ -233,6 +268,25 @@ fn taught(error: &PlanError, steps: &[Read<'_>]) -> (Option<Range<usize>>, Strin
         ),
     };
     (span, format!("{error}: {remedy}"))
+}
+
+/// Parses a time with an offset, as TOML's own or as a string with parameters. Returns the time since 1970.
+fn parse_time(form: &toml::Value, parameters: &Parameters) -> Result<Duration, String> {
+    let text = match form {
+        toml::Value::String(text) => parameters.fill_time(text)?,
+        toml::Value::Datetime(time) => time.to_string(),
+        other => other.to_string(),
+    };
+    let since_1970 = |time: Datetime| {
+        let east_minutes = if let Offset::Custom { minutes } = time.offset? { minutes } else { 0 };
+        let local =
+            humantime::parse_rfc3339(&Datetime { offset: Some(Offset::Z), ..time }.to_string()).ok()?;
+        let local = local.duration_since(UNIX_EPOCH).ok()?;
+        let offset = Duration::from_mins(east_minutes.unsigned_abs().into());
+        if east_minutes < 0 { local.checked_add(offset) } else { local.checked_sub(offset) }
+    };
+    let wrong = || format!("{text:?} is not a time with an offset: write 2030-05-17T19:30:00+02:00");
+    text.parse().ok().and_then(since_1970).ok_or_else(wrong)
 }
 
 /// Parses an action or a compensation. Text is in the syntax of [`ops`], and tables have the form of the API.
@@ -319,6 +373,21 @@ mod tests {
 
     fn read(text: &str) -> Result<Value, Problem> {
         super::read(text, &[]).map(|saga| json!(saga))
+    }
+
+    #[test]
+    fn a_time_needs_an_offset_and_can_be_a_parameter() {
+        let until = |time: &str| {
+            let wait = format!(
+                "parameters = {{ at = '2030-01-01T00:00:00Z' }}\n[[step]]\nname = 'w'\nwait-until = {time}\n"
+            );
+            let saga = read(&saga(&[wait, step("a", "after = ['w']\npivot = true")]));
+            saga.ok().and_then(|saga| saga["steps"][0]["wait-until-ms"].as_u64())
+        };
+        for time in ["'{{at}}'", "2030-01-01T01:30:00+01:30", "'2029-12-31T19:00:00-05:00'"] {
+            assert_eq!(until(time), Some(1_893_456_000_000), "{time}");
+        }
+        assert_eq!(["2030-01-01T00:00:00", "2030-01-01", "'soon'", "7"].map(until), [None; 4]);
     }
 
     #[test]

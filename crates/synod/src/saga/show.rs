@@ -1,6 +1,6 @@
 //! `synod saga list` and `synod saga show`.
 
-use super::{SagaName, fetch, work};
+use super::{SagaName, fetch, wait, work};
 use crate::common::api::{self, print_json, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::Done;
@@ -175,7 +175,10 @@ fn step_row(step: &StepStatus) -> Vec<String> {
 fn plan_rows(step: &Value) -> Vec<Vec<String>> {
     let name = step["name"].as_str().unwrap_or_default();
     let pivot = if step["pivot"] == true { " (pivot)" } else { "" };
-    let mut rows = vec![row!["", format!("{name}{pivot}"), input(&step["action"])]];
+    let wait = serde_json::from_value(step.clone()).ok().as_ref().and_then(wait);
+    let action = (!step["action"].is_null()).then(|| input(&step["action"]));
+    let text = Vec::from_iter(wait.into_iter().chain(action)).join(", then ");
+    let mut rows = vec![row!["", format!("{name}{pivot}"), text]];
     if !step["compensation"].is_null() {
         rows.push(row!["", "", format!("compensated by {}", input(&step["compensation"]))]);
     }

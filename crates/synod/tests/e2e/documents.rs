@@ -57,6 +57,8 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod txn run --at bank1 'expect owner none", With("", &[0, 1])),
     ("synod saga cancel", Not("needs an unfinished saga; saga.rs runs it")),
     ("synod saga resolve", Not("needs a stuck saga; the server's tests resolve one")),
+    ("synod saga refuse", Not("needs a saga that waits for approval; saga.rs runs it")),
+    ("synod saga skip-wait", Not("needs a saga that waits; saga.rs runs it")),
     ("synod saga approve", Not("needs a saga that waits for approval; saga.rs runs it")),
     ("synod saga retry", Not("needs a stuck saga; command_line.rs runs it")),
     ("synod saga resume", Not("needs a restored saga; the console's tests run it")),

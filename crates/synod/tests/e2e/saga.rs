@@ -275,9 +275,29 @@ fn a_saga_is_done_or_undone_and_can_wait_for_a_person() {
     let unknown = Written::new("unknown", &text.replace("\"bank2\"", "\"bank7\""));
     let (code, _) = known(&["saga", "run", unknown.path()]);
     assert_eq!(code, 1, "there is no service bank7");
-    let (code, _) = known(&["saga", "approve", id, "--step", "give"]);
+    let (code, _) = known(&["saga", "approve", id]);
     assert_eq!(code, 1, "nothing waits any more");
     assert_eq!(balances(), ["300", "200"]);
+
+    let steps = "[[step]]\nname = 'nap'\nwait = '30d'\n\
+        [[step]]\nname = 'past'\nwait-until = 2020-01-01T00:00:00+01:00\n\
+        [[step]]\nname = 'review'\nafter = ['nap', 'past']\nwaits-for-person = true\ndeadline = '2d'\n\
+        [[step]]\nname = 'pay'\nafter = ['review']\nservice = 'bank2'\npivot = true\n\
+        action = [{ add = { key = 'bob', by = { output = 'review' } } }]";
+    let timed = Written::new("timed", &format!("name = 'bonus'\n{steps}"));
+    for (decision, end) in [(["approve", "--value", "7"], "done"), (["refuse", "--why", "no"], "compensated")]
+    {
+        let (_, out) = known(&["saga", "run", timed.path(), "--order-id", end, "--json"]);
+        let started: Value = serde_json::from_str(&out).expect("JSON");
+        let id = started["saga"].as_str().expect("an id");
+        assert_eq!(known(&["saga", "skip-wait", id, "--step", "nap"]).0, 0);
+        assert_eq!(known(&[&["saga"], &decision[..], &[id, "--step", "review"]].concat()).0, 0);
+        demo.eventually("the saga's end", || {
+            let (_, out) = demo.synod(&["saga", "show", id, "--json"]);
+            serde_json::from_str::<Value>(&out).ok().filter(|saga| saga["state"] == end)
+        });
+    }
+    assert_eq!(balances(), ["300", "207"]);
 }
 
 /// Repeats an idempotent transaction until it commits. On a busy machine the leader may be lost meanwhile.

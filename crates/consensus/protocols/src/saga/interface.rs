@@ -98,6 +98,11 @@ pub enum Request {
         /// True if no further sagas follow.
         is_last: bool,
     },
+    /// Reports the time for steps that wait [until one](super::Wait::Until). It has no answer.
+    WallClock {
+        /// Time since 1970 that has certainly been reached, in milliseconds.
+        time_ms: u64,
+    },
 }
 
 /// An operator's change to a saga.
@@ -105,7 +110,7 @@ pub enum Request {
 pub enum Intervention {
     /// Compensates the saga, unless the pivot was started.
     Cancel,
-    /// Approves a step, or repeats its unfinished action or compensation at once.
+    /// Repeats the unfinished action or compensation of a step at once, or approves an action that waits.
     Resume {
         /// Name of the step.
         step: String,
@@ -126,6 +131,26 @@ pub enum Intervention {
     /// Lets a [suspended](super::Saga::is_suspended) saga continue, without approving a step. `Cancel` and
     /// `Resume` end a suspension too.
     Continue,
+    /// Approves a step that waits for a person, or will. It does not end a suspension.
+    Approve {
+        /// Name of the step.
+        step: String,
+        /// Output of a step without an action. Empty for one with an action.
+        value: Bytes,
+    },
+    /// Refuses such a step, which compensates the saga. Refused once the pivot may have started.
+    Refuse {
+        /// Name of the step.
+        step: String,
+        /// Reason, for people.
+        why: String,
+    },
+    /// Lets the time of a step's wait run out, now or as soon as it begins: a timer ends, and an approval
+    /// misses its deadline.
+    SkipWait {
+        /// Name of the step.
+        step: String,
+    },
 }
 
 crate::wire_format!(enum Intervention {
@@ -134,7 +159,25 @@ crate::wire_format!(enum Intervention {
     3 => Done { step, output },
     4 => Undone { step },
     5 => Continue,
+    6 => Approve { step, value },
+    7 => Refuse { step, why },
+    8 => SkipWait { step },
 });
+
+impl Intervention {
+    /// Returns the name of the step, unless the intervention is about the whole saga.
+    pub fn step(&self) -> Option<&str> {
+        match self {
+            Intervention::Cancel | Intervention::Continue => None,
+            Intervention::Resume { step }
+            | Intervention::Done { step, .. }
+            | Intervention::Undone { step }
+            | Intervention::Approve { step, .. }
+            | Intervention::Refuse { step, .. }
+            | Intervention::SkipWait { step } => Some(step),
+        }
+    }
+}
 
 impl fmt::Display for Intervention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -144,6 +187,9 @@ impl fmt::Display for Intervention {
             Intervention::Resume { step } => write!(f, "resumed {step}"),
             Intervention::Done { step, .. } => write!(f, "resolved {step} as done"),
             Intervention::Undone { step } => write!(f, "resolved {step} as undone"),
+            Intervention::Approve { step, .. } => write!(f, "approved {step}"),
+            Intervention::Refuse { step, why } => write!(f, "refused {step}: {why}"),
+            Intervention::SkipWait { step } => write!(f, "skipped the wait of {step}"),
         }
     }
 }
@@ -201,7 +247,7 @@ pub enum Refusal {
     Size,
     /// The saga or the step does not exist, or the saga has ended.
     Unknown,
-    /// The pivot was started, or the saga is already being compensated.
+    /// The pivot was started, the saga is already being compensated, or a person has decided otherwise.
     TooLate,
     /// The step is not in a state that the intervention applies to.
     NotPaused,
@@ -225,9 +271,16 @@ pub enum PauseReason {
         /// The service's reason.
         why: String,
     },
+    /// The step is a timer. It needs no person, and causes no [`Event::Paused`].
+    Timer,
 }
 
-crate::wire_format!(enum PauseReason { 1 => Planned, 2 => Forward { why }, 3 => Backward { why } });
+crate::wire_format!(enum PauseReason {
+    1 => Planned,
+    2 => Forward { why },
+    3 => Backward { why },
+    4 => Timer,
+});
 
 /// Outcome of a saga.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -249,7 +302,7 @@ impl Request {
             | Request::Reserve { ticket, .. }
             | Request::Intervene { ticket, .. }
             | Request::Report { ticket, .. } => Some(*ticket),
-            Request::Load { .. } | Request::Settle { .. } => None,
+            Request::Load { .. } | Request::Settle { .. } | Request::WallClock { .. } => None,
         }
     }
 }

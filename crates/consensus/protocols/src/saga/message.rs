@@ -4,6 +4,7 @@ use super::SagaId;
 use super::interface::{Intervention, PauseReason};
 use super::plan::Plan;
 use crate::contract::Describe;
+use crate::types::NodeId;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,6 +20,22 @@ pub struct Given {
 }
 
 crate::wire_format!(struct Given { step, output });
+
+/// The floor of one service. It names the service, because several may keep their records in one place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ServiceFloor {
+    /// The service.
+    pub service: NodeId,
+    /// All sagas below this one that have a step at the service are finished.
+    pub saga: SagaId,
+}
+
+crate::wire_format!(struct ServiceFloor { service, saga });
+
+impl ServiceFloor {
+    /// A floor that lets no service forget anything.
+    pub const LOWEST: ServiceFloor = ServiceFloor { service: NodeId(0), saga: SagaId(0) };
+}
 
 /// Reason why a service did not do what was requested.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -139,6 +156,8 @@ pub enum Message {
     Act {
         /// All sagas below this one are finished.
         floor: SagaId,
+        /// The floor of the receiver alone.
+        service_floor: ServiceFloor,
         /// The saga.
         saga: SagaId,
         /// The step. Together with the saga it is the idempotency key.
@@ -155,6 +174,8 @@ pub enum Message {
     Compensate {
         /// All sagas below this one are finished.
         floor: SagaId,
+        /// The floor of the receiver alone.
+        service_floor: ServiceFloor,
         /// The saga.
         saga: SagaId,
         /// The step.
@@ -205,8 +226,8 @@ pub enum Message {
 }
 
 crate::wire_format!(enum Message {
-    1 => Act { floor, saga, step, work, given, is_final },
-    2 => Compensate { floor, saga, step, work, given },
+    1 => Act { floor, service_floor, saga, step, work, given, is_final },
+    2 => Compensate { floor, service_floor, saga, step, work, given },
     3 => Acted { saga, step, output },
     4 => Compensated { saga, step },
     5 => Failed { saga, step, is_compensation, failure },

@@ -23,7 +23,8 @@
 //! 3. A service remembers its answers by saga and step. This covers three cases. A
 //!    *compensation without an action* does nothing, but leaves a record. An *action after its compensation*
 //!    finds that record and is refused. A *duplicate* gets the first answer. A service may forget a saga when
-//!    the orchestrator's floor has passed it: no saga begins below the floor.
+//!    the orchestrator's floor has passed it: no saga begins below the floor. Each service also has a floor
+//!    of its own, which only the sagas with a step there hold back.
 //! 4. A plan is checked before it starts. It has no cycle, every step before the pivot has a compensation,
 //!    and every step comes before or after the pivot. A failure after the pivot, and a refused compensation,
 //!    do not end the saga: it waits for a person.
@@ -33,6 +34,12 @@
 //! Each step has its own timeout, backoff and deadline ([`Retry`]). Each service has its own [`Limits`], so a
 //! service that is down delays only the sagas that use it. An operator can end every wait with an
 //! [`Intervention`], which is recorded with the saga.
+//!
+//! # Time and people
+//!
+//! A step can [`Wait`] for a time or for an approval. A person's decision is a record like any other, so the
+//! first one counts, even if it arrives before the step waits. A refusal or a missed deadline compensates the
+//! saga. After the pivot that is impossible, so the step becomes overdue and keeps waiting.
 //!
 //! # Lost records
 //!
@@ -60,18 +67,21 @@
 mod clock;
 mod flows;
 mod interface;
+mod interventions;
 mod message;
 mod orchestrator;
 mod plan;
 mod progress;
 mod schedule;
+mod wait;
 
 pub use interface::{Config, Event, Intervention, Limits, Outcome, PauseReason, Refusal, Request};
-pub use message::{Failure, Given, Message, SagaRecord};
+pub use message::{Failure, Given, Message, SagaRecord, ServiceFloor};
 pub use orchestrator::Orchestrator;
 pub use plan::{Plan, PlanError, Retry, STEPS_MAX, Step};
 pub use progress::{Progress, Saga, StepState};
 pub use schedule::Load;
+pub use wait::Wait;
 
 use core::fmt;
 

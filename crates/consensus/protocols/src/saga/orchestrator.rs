@@ -5,10 +5,11 @@
 use super::SagaId;
 use super::clock::Clock;
 use super::interface::{Config, Event, Intervention, Limits, Outcome, PauseReason, Refusal, Request};
-use super::message::{Failure, Message, SagaRecord as Record};
+use super::message::{Failure, Message, SagaRecord as Record, ServiceFloor};
 use super::plan::Plan;
 use super::progress::{Call, Progress, Saga, StepState};
 use super::schedule::{Load, Schedule};
+use super::wait::{Decision, Wait};
 use crate::contract::{Checkpoint, Effects, Input, Process, Recovery, StorageFault};
 use crate::fingerprint::Fingerprint;
 use crate::log::Ticket;
@@ -17,6 +18,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::hash::Hash;
 use core::time::Duration;
 
@@ -113,7 +115,7 @@ impl Process for Orchestrator {
         }
         for (id, saga) in &self.sagas {
             (id, &saga.plan, &saga.backward, &saga.origin, saga.is_suspended).hash(digest);
-            for (step, Progress { state, is_agreed, paused, attempts, call, is_overdue, failure, .. }) in
+            for (step, Progress { state, decision, paused, attempts, call, is_overdue, failure, .. }) in
                 saga.steps.iter().enumerate()
             {
                 let times = match *call {
@@ -122,11 +124,10 @@ impl Process for Orchestrator {
                     Call::Sent { until, next } | Call::Cooling { until, next } => [until, next],
                 };
                 let deadline = saga.deadline(step).map(|deadline| deadline.since(now));
-                (state, is_agreed, paused, attempts, deadline, times.map(|time| time.since(now)))
-                    .hash(digest);
+                (state, decision, paused, attempts, deadline, times.map(|time| time.since(now))).hash(digest);
                 (core::mem::discriminant(call), is_overdue, failure).hash(digest);
-                let Progress { is_accepted, conflicts, .. } = saga.steps[step];
-                (saga.is_uncertain(step), is_accepted, conflicts).hash(digest);
+                let Progress { is_accepted, conflicts, is_skipped, .. } = saga.steps[step];
+                (saga.is_uncertain(step), is_accepted, conflicts, is_skipped).hash(digest);
             }
         }
     }
@@ -153,6 +154,17 @@ impl Orchestrator {
             return SagaId(0);
         }
         self.sagas.keys().next().copied().unwrap_or(SagaId(self.last.0 + 1))
+    }
+
+    /// Returns the floor of one service, which other services' sagas do not hold back.
+    pub fn floor_of(&self, service: NodeId) -> ServiceFloor {
+        let oldest = self.schedule.oldest_at(service).unwrap_or(SagaId(self.last.0 + 1));
+        ServiceFloor { service, saga: if self.is_loading { SagaId(0) } else { oldest } }
+    }
+
+    /// Returns the earliest time for which a [`Request::WallClock`] has an effect.
+    pub fn first_alarm_ms(&self) -> Option<u64> {
+        self.schedule.first_alarm().map(|(time_ms, _)| time_ms)
     }
 
     /// Id of the latest saga, or zero.
@@ -207,7 +219,8 @@ impl Orchestrator {
             saga.assume_attempts();
             for (planned, progress) in saga.plan.steps.iter().zip(&saga.steps) {
                 let paused = |why| Event::Paused { saga: id, step: planned.name.clone(), why };
-                progress.paused.clone().map(paused).into_iter().for_each(|event| out.event(event));
+                let why = progress.paused.clone().filter(|why| *why != PauseReason::Timer);
+                why.map(paused).into_iter().for_each(|event| out.event(event));
             }
             self.insert(now, id, saga, out);
         }
@@ -233,6 +246,10 @@ impl Orchestrator {
             Request::Load { records, is_last } => {
                 self.is_loading = !is_last;
                 self.restore(now, records.into_iter(), out);
+                Ok(())
+            }
+            Request::WallClock { time_ms } => {
+                self.on_wall_clock(now, time_ms, out);
                 Ok(())
             }
         };
@@ -326,6 +343,16 @@ impl Orchestrator {
         }
     }
 
+    /// Ends waits for a time. If more are due than one timeout would handle, the next report continues.
+    fn on_wall_clock(&mut self, now: Time, time_ms: u64, out: &mut Effects<Self>) {
+        for _ in 0..TIMERS_MAX {
+            let Some((_, id)) = self.schedule.first_alarm().filter(|(due, _)| *due <= time_ms) else {
+                return;
+            };
+            self.change(now, id, out, |change| change.on_wall_clock(time_ms));
+        }
+    }
+
     /// Records the clock and the beginnings of new deadlines if a tick is due, and schedules the next one.
     fn maybe_tick(&mut self, now: Time, out: &mut Effects<Self>) {
         let Some(interval) = self.config.tick.filter(|_| self.schedule.has_deadlines() && !self.is_full)
@@ -352,7 +379,8 @@ impl Orchestrator {
     fn send_due(&mut self, now: Time, out: &mut Effects<Self>) {
         while let Some((id, step)) = self.schedule.next_call(self.config.limits.calls_max) {
             let floor = self.floor();
-            self.change(now, id, out, |change| change.send(step, floor));
+            let service_floor = self.floor_of(self.sagas[&id].plan.steps[step].service);
+            self.change(now, id, out, |change| change.send(step, floor, service_floor));
         }
     }
 
@@ -396,12 +424,10 @@ impl Change<'_> {
         if self.saga.is_suspended {
             return;
         }
+        self.go_forward();
         let mut steps = 0..self.saga.steps.len();
         let outcome = match self.saga.backward.clone() {
-            None => {
-                self.go_forward();
-                steps.all(|step| self.saga.is_done(step)).then_some(Outcome::Done)
-            }
+            None => steps.all(|step| self.saga.is_done(step)).then_some(Outcome::Done),
             Some(why) => {
                 self.go_backward();
                 steps.all(|step| !self.saga.is_in_doubt(step)).then_some(Outcome::Compensated { why })
@@ -413,16 +439,11 @@ impl Change<'_> {
         }
     }
 
+    /// A step without an action can end at once, and so release one that the plan lists before it. The loop
+    /// ends because each step proceeds at most twice.
     fn go_forward(&mut self) {
-        for step in 0..self.saga.steps.len() {
-            let saga = &*self.saga;
-            let progress = &self.saga.steps[step];
-            let is_ready = saga.after[step].iter().all(|before| saga.is_done(*before));
-            if progress.state != StepState::Pending || progress.paused.is_some() || !is_ready {
-                continue;
-            }
-            if saga.plan.steps[step].waits_for_person && !progress.is_agreed {
-                self.pause(step, PauseReason::Planned);
+        while let Some(step) = (0..self.saga.steps.len()).find(|step| self.saga.can_proceed(*step)) {
+            if !self.pass_wait(step) {
                 continue;
             }
             // Durable before the service hears of it: from now on the step may have acted.
@@ -469,7 +490,7 @@ impl Change<'_> {
 
 /// Requests to services, and their answers.
 impl Change<'_> {
-    fn send(&mut self, step: usize, floor: SagaId) {
+    fn send(&mut self, step: usize, floor: SagaId, service_floor: ServiceFloor) {
         let saga = self.id;
         let planned = &self.saga.plan.steps[step];
         let name = planned.name.clone();
@@ -478,11 +499,11 @@ impl Change<'_> {
             (StepState::Started, _) => {
                 let work = planned.action.clone();
                 let is_final = !self.saga.may_be_past_pivot();
-                Message::Act { floor, saga, step: name, work, given, is_final }
+                Message::Act { floor, service_floor, saga, step: name, work, given, is_final }
             }
             (_, work) => {
                 let work = work.expect("only steps before the pivot are compensated");
-                Message::Compensate { floor, saga, step: name, work, given }
+                Message::Compensate { floor, service_floor, saga, step: name, work, given }
             }
         };
         self.out.send(planned.service, message);
@@ -661,6 +682,9 @@ impl Change<'_> {
     fn on_deadline(&mut self, step: usize) {
         let planned = &self.saga.plan.steps[step];
         let progress = &self.saga.steps[step];
+        if progress.is_waiting() {
+            return self.on_time_up(step);
+        }
         if progress.state != StepState::Started || planned.is_pivot || self.saga.may_be_past_pivot() {
             return self.commit(Record::Overdue { saga: self.id, step: step as u64 });
         }
@@ -670,16 +694,71 @@ impl Change<'_> {
     }
 }
 
+/// Waits.
+impl Change<'_> {
+    /// Begins or ends the wait of a step whose predecessors are done. Returns true if its action may start.
+    fn pass_wait(&mut self, step: usize) -> bool {
+        let saga = self.id;
+        let index = step as u64;
+        let progress = &self.saga.steps[step];
+        match (self.saga.plan.steps[step].wait, &progress.decision) {
+            (Wait::None, _) | (Wait::Person | Wait::PersonInTime, Some(Decision::Approved { .. })) => {
+                return true;
+            }
+            (Wait::Approval, Some(Decision::Approved { value })) => {
+                self.commit(Record::Done { saga, step: index, output: value.clone() });
+            }
+            _ if progress.is_waiting() => self.on_time_up(step),
+            (wait, _) if wait.needs_person() => self.pause(step, PauseReason::Planned),
+            _ => self.commit(Record::Paused { saga, step: index, why: PauseReason::Timer }),
+        }
+        false
+    }
+
+    fn on_wall_clock(&mut self, time_ms: u64) {
+        for step in 0..self.saga.steps.len() {
+            if self.saga.alarm(step).is_some_and(|due| due <= time_ms) {
+                self.on_time_up(step);
+            }
+        }
+    }
+
+    /// Ends a timer, or gives up an approval if the saga can be compensated.
+    fn on_time_up(&mut self, step: usize) {
+        let planned = &self.saga.plan.steps[step];
+        if planned.wait.is_timer() {
+            self.commit(Record::Done { saga: self.id, step: step as u64, output: Bytes::new() });
+        } else if self.saga.may_be_past_pivot() {
+            self.commit(Record::Overdue { saga: self.id, step: step as u64 });
+        } else {
+            self.turn_back(format!("{} was not approved before its deadline", planned.name));
+        }
+    }
+}
+
 /// Interventions.
 impl Change<'_> {
     fn on_intervention(&mut self, by: String, what: Intervention) -> Result<(), Refusal> {
-        let step = self.check(&what)?;
+        if self.saga.has_applied(&what) {
+            return Ok(());
+        }
+        let step = self.saga.check(&what)?;
         let saga = self.id;
         let index = step as u64;
         self.commit(Record::Intervened { saga, by, what: what.clone() });
         match what {
             Intervention::Cancel => self.turn_back("it was cancelled".into()),
-            Intervention::Resume { .. } | Intervention::Continue => {}
+            Intervention::Resume { .. }
+            | Intervention::Continue
+            | Intervention::Approve { .. }
+            | Intervention::SkipWait { .. } => {}
+            Intervention::Refuse { step: name, why } => {
+                // Lost records may have an approval, so the action of a restored saga is compensated.
+                if !self.saga.is_in_doubt(step) {
+                    self.commit(Record::Refused { saga, step: index });
+                }
+                self.turn_back(format!("{name} was refused: {why}"));
+            }
             Intervention::Done { output, .. } => self.commit(Record::Done { saga, step: index, output }),
             Intervention::Undone { step: name } => {
                 self.commit(Record::Undone { saga, step: index });
@@ -687,32 +766,5 @@ impl Change<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Checks that an intervention applies. Returns the index of its step, or 0 if it has none.
-    fn check(&self, what: &Intervention) -> Result<usize, Refusal> {
-        let saga = &*self.saga;
-        let step = match what {
-            Intervention::Cancel if saga.backward.is_some() || saga.is_pivot_started() => {
-                return Err(Refusal::TooLate);
-            }
-            Intervention::Cancel => return Ok(0),
-            Intervention::Continue if saga.is_suspended => return Ok(0),
-            Intervention::Continue => return Err(Refusal::NotPaused),
-            Intervention::Resume { step }
-            | Intervention::Done { step, .. }
-            | Intervention::Undone { step } => step,
-        };
-        let step = saga.place(step).ok_or(Refusal::Unknown)?;
-        let progress = &saga.steps[step];
-        let applies = match what {
-            Intervention::Undone { .. } if saga.is_past_pivot() => return Err(Refusal::TooLate),
-            Intervention::Done { .. } => progress.state == StepState::Started,
-            Intervention::Resume { .. } => progress.is_unfinished() || progress.paused.is_some(),
-            Intervention::Undone { .. } | Intervention::Cancel | Intervention::Continue => {
-                progress.is_unfinished()
-            }
-        };
-        if applies { Ok(step) } else { Err(Refusal::NotPaused) }
     }
 }

@@ -1,5 +1,6 @@
 //! Plans of sagas, and their validation.
 
+use super::wait::Wait;
 use crate::types::NodeId;
 use alloc::string::String;
 use alloc::vec;
@@ -11,6 +12,8 @@ use litemap::LiteMap;
 
 /// Maximum number of steps of one saga.
 pub const STEPS_MAX: usize = 64;
+/// Longest pause, deadline or wait.
+const SPAN_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// The steps of a saga. Their order in the list has no meaning; [`Step::after`] defines the order of
 /// execution.
@@ -29,7 +32,7 @@ crate::wire_format!(struct Plan { steps, label });
 pub struct Step {
     /// Unique name.
     pub name: String,
-    /// Service that carries out the step.
+    /// Service that carries out the step. A step without an action only counts against its limits.
     pub service: NodeId,
     /// The action, in the service's encoding.
     pub action: Bytes,
@@ -39,14 +42,14 @@ pub struct Step {
     pub after: Vec<String>,
     /// True for the pivot: once it is done the saga cannot be compensated any more. At most one step.
     pub is_pivot: bool,
-    /// True if a person must approve the step before it starts.
-    pub waits_for_person: bool,
+    /// The event that the step waits for.
+    pub wait: Wait,
     /// Timeouts of the action and of the compensation.
     pub retry: Retry,
 }
 
 crate::wire_format!(struct Step {
-    name, service, action, compensation, after, is_pivot, waits_for_person, retry
+    name, service, action, compensation, after, is_pivot, wait, retry
 });
 
 /// Timeouts of a step. They are stored in whole milliseconds, and range from 1 ms to their maximum.
@@ -84,11 +87,10 @@ impl Retry {
 
     fn is_in_range(&self) -> bool {
         let least = Duration::from_millis(1);
-        let year = Duration::from_secs(365 * 86_400);
         (least..=Duration::from_secs(600)).contains(&self.timeout)
             && [self.backoff, self.backoff_max, self.deadline]
                 .iter()
-                .all(|span| (least..=year).contains(span))
+                .all(|span| (least..=SPAN_MAX).contains(span))
     }
 }
 
@@ -104,7 +106,7 @@ impl Step {
             compensation: Some(compensation),
             after: Vec::new(),
             is_pivot: false,
-            waits_for_person: false,
+            wait: Wait::None,
             retry: Retry::default(),
         }
     }
@@ -113,6 +115,15 @@ impl Step {
     pub fn after(mut self, steps: &[&str]) -> Step {
         self.after = steps.iter().map(|step| String::from(*step)).collect();
         self
+    }
+
+    /// False if the step only waits. Its action and compensation are then ignored.
+    pub fn has_action(&self) -> bool {
+        matches!(self.wait, Wait::None | Wait::Person | Wait::PersonInTime)
+    }
+
+    fn is_in_range(&self) -> bool {
+        self.retry.is_in_range() && self.wait.duration(&self.retry).is_none_or(|span| span <= SPAN_MAX)
     }
 }
 
@@ -158,8 +169,8 @@ impl fmt::Display for PlanError {
             }
             PlanError::Retry(name) => write!(
                 f,
-                "{name} needs a timeout from 1 ms to 10 min, and a backoff and a deadline from 1 ms to \
-                 365 days"
+                "{name} needs a timeout from 1 ms to 10 min, a backoff and a deadline from 1 ms to 365 days, \
+                 and a wait of at most 365 days"
             ),
         }
     }
@@ -181,7 +192,7 @@ impl Plan {
         if self.steps.is_empty() || self.steps.len() > STEPS_MAX {
             return Err(PlanError::Size);
         }
-        if let Some(step) = self.steps.iter().find(|step| !step.retry.is_in_range()) {
+        if let Some(step) = self.steps.iter().find(|step| !step.is_in_range()) {
             return Err(PlanError::Retry(step.name.clone()));
         }
         let after = self.resolve()?;
@@ -251,7 +262,8 @@ impl Plan {
             if pivot.is_some() && !is_pivot && !is_later[step] && !is_earlier[step] {
                 return Err(PlanError::BesidePivot(name(step)));
             }
-            if !is_pivot && !is_later[step] && self.steps[step].compensation.is_none() {
+            let lacks_compensation = self.steps[step].has_action() && self.steps[step].compensation.is_none();
+            if !is_pivot && !is_later[step] && lacks_compensation {
                 return Err(PlanError::NoCompensation(name(step)));
             }
         }

@@ -4,6 +4,7 @@ use super::SagaId;
 use super::interface::{Intervention, PauseReason};
 use super::message::{Failure, Given, SagaRecord as Record};
 use super::plan::{Plan, PlanError};
+use super::wait::{Decision, Wait};
 use crate::types::Time;
 use alloc::string::String;
 use alloc::vec;
@@ -58,7 +59,7 @@ pub struct Saga {
 pub struct Progress {
     /// State of the step.
     pub state: StepState,
-    /// Reason, if the step waits for a person.
+    /// Reason, if the step waits for a person or a time.
     pub paused: Option<PauseReason>,
     /// True if the step cannot be given up, and has passed its deadline or is [in doubt](Failure::InDoubt).
     pub is_overdue: bool,
@@ -72,8 +73,10 @@ pub struct Progress {
     pub(super) is_accepted: bool,
     /// Number of attempts that were repeated because an earlier one seemed to be still running.
     pub(super) conflicts: u8,
-    /// True if a person has approved the step.
-    pub(super) is_agreed: bool,
+    /// The decision of the person that the step waits for.
+    pub(super) decision: Option<Decision>,
+    /// True if an operator has let the time of the step's wait run out.
+    pub(super) is_skipped: bool,
     /// Time at which the step's deadline began to count in this incarnation.
     pub(super) since: Time,
     /// Part of the deadline that had passed before that time.
@@ -113,7 +116,12 @@ impl StepState {
 impl Progress {
     /// True if only an operator or a repair of the service can let the step continue.
     pub fn is_stuck(&self) -> bool {
-        self.is_overdue || self.paused.as_ref().is_some_and(|why| *why != PauseReason::Planned)
+        self.is_overdue || self.paused.is_some() && !self.is_waiting()
+    }
+
+    /// True if the step's [`Wait`] has begun and not ended.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.paused, Some(PauseReason::Planned | PauseReason::Timer))
     }
 
     /// True if the action or the compensation is started and not finished.
@@ -146,8 +154,10 @@ impl Progress {
         self.failure = Some(failure);
     }
 
-    pub(super) fn pause(&mut self, why: PauseReason) {
-        (self.paused, self.call) = (Some(why), Call::Idle);
+    pub(super) fn pause(&mut self, why: PauseReason, now: Time) {
+        self.paused = Some(why);
+        self.call = Call::Idle;
+        self.since = now;
     }
 }
 
@@ -173,7 +183,8 @@ impl Saga {
             is_uncertain: false,
             is_accepted: false,
             conflicts: 0,
-            is_agreed: false,
+            decision: None,
+            is_skipped: false,
             since: Time::ZERO,
             spent: Duration::ZERO,
             since_ms: None,
@@ -195,22 +206,16 @@ impl Saga {
         match (record, progress) {
             (Record::Backward { why, .. }, _) => {
                 self.backward = Some(why);
-                // A step that has not started needs no approval any more.
+                // A step that has not started waits for nothing any more.
                 let pending = self.steps.iter_mut().filter(|progress| progress.state == StepState::Pending);
-                pending.for_each(|progress| progress.paused = None);
+                pending.for_each(|progress| progress.restart(now));
             }
             (Record::Ended { .. }, _) => self.is_over = true,
             (Record::Restored { origin, .. }, _) => {
                 self.origin.get_or_insert(origin);
                 self.is_suspended = true;
             }
-            (Record::Intervened { what: Intervention::Cancel | Intervention::Continue, .. }, _) => {
-                self.end_suspension(now);
-            }
-            (Record::Intervened { what: Intervention::Resume { step }, .. }, _) => {
-                self.end_suspension(now);
-                self.place(&step).into_iter().for_each(|step| self.resume(step, now));
-            }
+            (Record::Intervened { what, .. }, _) => self.restore_intervention(&what, now),
             (Record::Started { .. }, Some(progress)) => progress.change(StepState::Started, now),
             (Record::Done { output, .. }, Some(progress)) => {
                 // A slice would keep the buffer of its connection in memory.
@@ -226,7 +231,30 @@ impl Saga {
             }
             (Record::Waiting { since_ms, .. }, Some(progress)) => progress.since_ms = Some(since_ms),
             (Record::Overdue { .. }, Some(progress)) => progress.is_overdue = true,
-            (Record::Paused { why, .. }, Some(progress)) => progress.pause(why),
+            (Record::Paused { why, .. }, Some(progress)) => progress.pause(why, now),
+            _ => {}
+        }
+    }
+
+    fn restore_intervention(&mut self, what: &Intervention, now: Time) {
+        if matches!(what, Intervention::Cancel | Intervention::Continue | Intervention::Resume { .. }) {
+            self.end_suspension(now);
+        }
+        let Some(step) = what.step().and_then(|name| self.place(name)) else { return };
+        let progress = &mut self.steps[step];
+        match what {
+            Intervention::Resume { .. } => {
+                if self.plan.steps[step].wait.needs_person() {
+                    progress.decision.get_or_insert(Decision::Approved { value: Bytes::new() });
+                }
+                progress.restart(now);
+            }
+            Intervention::Approve { value, .. } => {
+                progress.decision = Some(Decision::Approved { value: Bytes::copy_from_slice(value) });
+                progress.restart(now);
+            }
+            Intervention::Refuse { .. } => progress.decision = Some(Decision::Refused),
+            Intervention::SkipWait { .. } => progress.is_skipped = true,
             _ => {}
         }
     }
@@ -242,8 +270,13 @@ impl Saga {
             ]);
         }
         for ((step, progress), planned) in (0..).zip(&self.steps).zip(&self.plan.steps) {
-            if progress.is_agreed {
-                let what = Intervention::Resume { step: planned.name.clone() };
+            let name = || planned.name.clone();
+            let decision = progress.decision.clone().map(|decision| match decision {
+                Decision::Approved { value } => Intervention::Approve { step: name(), value },
+                Decision::Refused => Intervention::Refuse { step: name(), why: String::new() },
+            });
+            let skip = progress.is_skipped.then(|| Intervention::SkipWait { step: name() });
+            for what in decision.into_iter().chain(skip) {
                 records.push(Record::Intervened { saga, by: String::new(), what });
             }
             records.extend(progress.state.output().map(|output| Record::Done {
@@ -267,24 +300,49 @@ impl Saga {
         records
     }
 
-    /// Restarts the deadlines too, because the services were not asked during the suspension.
+    /// Restarts the deadlines too, because the services were not asked during the suspension, and approvals
+    /// may have been lost. Timers continue.
     fn end_suspension(&mut self, now: Time) {
-        if core::mem::take(&mut self.is_suspended) {
-            let unpaused = self.steps.iter_mut().filter(|progress| progress.paused.is_none());
-            unpaused.for_each(|progress| progress.restart(now));
+        if !core::mem::take(&mut self.is_suspended) {
+            return;
+        }
+        for (progress, planned) in self.steps.iter_mut().zip(&self.plan.steps) {
+            let awaits_approval = progress.paused == Some(PauseReason::Planned) && planned.wait.is_timed();
+            if progress.paused.is_none() || awaits_approval {
+                progress.restart(now);
+            }
         }
     }
 
-    pub(super) fn resume(&mut self, step: usize, now: Time) {
-        self.steps[step].is_agreed = true;
-        self.steps[step].restart(now);
-    }
-
-    /// Returns the time at which a step passes its deadline, if that is still ahead.
+    /// Returns the time at which a step passes its deadline or the duration of its wait, if that is still
+    /// ahead.
     pub(super) fn deadline(&self, step: usize) -> Option<Time> {
         let progress = &self.steps[step];
-        let counts = progress.call != Call::Idle && !progress.is_overdue;
-        counts.then(|| progress.since + self.plan.steps[step].retry.deadline.saturating_sub(progress.spent))
+        let planned = &self.plan.steps[step];
+        let span = match progress.call {
+            _ if progress.is_overdue => return None,
+            Call::Idle if progress.is_waiting() => planned.wait.duration(&planned.retry)?,
+            Call::Idle => return None,
+            _ => planned.retry.deadline,
+        };
+        Some(progress.since + span.saturating_sub(progress.spent))
+    }
+
+    /// Returns the time of the wall clock that a step is waiting for, in milliseconds since 1970.
+    pub(super) fn alarm(&self, step: usize) -> Option<u64> {
+        match self.plan.steps[step].wait {
+            Wait::Until { time_ms } if self.steps[step].is_waiting() => Some(time_ms),
+            _ => None,
+        }
+    }
+
+    /// True if a pending step can start, begin its wait or end it, without any further input.
+    pub(super) fn can_proceed(&self, step: usize) -> bool {
+        let progress = &self.steps[step];
+        self.backward.is_none()
+            && progress.state == StepState::Pending
+            && (progress.paused.is_none() || progress.is_skipped && !progress.is_overdue)
+            && self.after[step].iter().all(|before| self.is_done(*before))
     }
 
     /// True if the deadline of a step counts, and its beginning is not recorded yet.
@@ -310,10 +368,14 @@ impl Saga {
         }
     }
 
-    /// Size of the actions, compensations and outputs, in bytes.
+    /// Size of the actions, compensations, outputs and values of approvals, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let outputs = self.steps.iter().filter_map(|progress| progress.state.output()).map(Bytes::len);
-        self.plan.work_bytes() + outputs.sum::<usize>()
+        let values = self.steps.iter().map(|progress| match &progress.decision {
+            Some(Decision::Approved { value }) => value.len(),
+            _ => 0,
+        });
+        self.plan.work_bytes() + outputs.chain(values).sum::<usize>()
     }
 
     pub(super) fn is_done(&self, step: usize) -> bool {
@@ -344,6 +406,7 @@ impl Saga {
     /// True if the step may have acted and is not compensated.
     pub(super) fn is_in_doubt(&self, step: usize) -> bool {
         match self.steps[step].state {
+            _ if !self.plan.steps[step].has_action() => false,
             StepState::Started | StepState::Done { .. } | StepState::Undoing { .. } => true,
             StepState::Pending => self.origin.is_some() && self.is_before_pivot(step),
             StepState::Refused | StepState::Undone => false,
@@ -370,10 +433,15 @@ impl Saga {
     /// Its own is missing if the step was given up without an answer.
     pub(super) fn given(&self, step: usize) -> Vec<Given> {
         let of = |place: &usize| {
-            let output = self.steps[*place].state.output()?.clone();
+            let output = self.output(*place)?.clone();
             Some(Given { step: self.plan.steps[*place].name.clone(), output })
         };
         self.after[step].iter().chain([&step]).filter_map(of).collect()
+    }
+
+    /// Returns the output of a step. A timer has none.
+    pub fn output(&self, step: usize) -> Option<&Bytes> {
+        self.steps[step].state.output().filter(|_| !self.plan.steps[step].wait.is_timer())
     }
 
     /// Returns the index of the step with this name.

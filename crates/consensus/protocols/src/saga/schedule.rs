@@ -27,6 +27,8 @@ pub struct Load {
 pub(super) struct Schedule {
     /// The next timer of each saga that has one.
     timers: BTreeSet<(Time, SagaId)>,
+    /// The first time of the wall clock that each saga waits for, in milliseconds since 1970.
+    alarms: BTreeSet<(u64, SagaId)>,
     /// Number of sagas with a deadline that counts.
     counting: usize,
     /// Those among them whose deadline a restart would begin again.
@@ -40,11 +42,14 @@ pub(super) struct Schedule {
 struct Service {
     load: Load,
     flows: Flows,
+    /// The sagas with a step at the service.
+    sagas: BTreeSet<SagaId>,
 }
 
 impl Schedule {
     pub(super) fn insert(&mut self, id: SagaId, saga: &Saga) {
         self.timers.extend(timer(saga).map(|time| (time, id)));
+        self.alarms.extend(alarm(saga).map(|time_ms| (time_ms, id)));
         if is_counting(saga) {
             self.counting += 1;
             self.volatile
@@ -55,6 +60,7 @@ impl Schedule {
             service.load = service.load.combine(load_of(saga, step), |sum, part| sum + part);
             service.flows.insert(id, saga, step);
             self.stuck.extend((saga.is_suspended || saga.steps[step].is_stuck()).then_some(id));
+            service.sagas.insert(id);
         }
     }
 
@@ -66,10 +72,14 @@ impl Schedule {
         if let Some(time) = timer(saga) {
             self.timers.remove(&(time, id));
         }
+        if let Some(time_ms) = alarm(saga) {
+            self.alarms.remove(&(time_ms, id));
+        }
         for (step, planned) in saga.plan.steps.iter().enumerate() {
             let service = self.services.get_mut(&planned.service).expect("the saga was inserted");
             service.load = service.load.combine(load_of(saga, step), |sum, part| sum - part);
             service.flows.remove(id, saga, step);
+            service.sagas.remove(&id);
         }
     }
 
@@ -88,6 +98,16 @@ impl Schedule {
     /// Returns the earliest timer with its saga.
     pub(super) fn first_timer(&self) -> Option<(Time, SagaId)> {
         self.timers.first().copied()
+    }
+
+    /// Returns the earliest time of the wall clock that a saga waits for, with that saga.
+    pub(super) fn first_alarm(&self) -> Option<(u64, SagaId)> {
+        self.alarms.first().copied()
+    }
+
+    /// Returns the oldest saga with a step at a service.
+    pub(super) fn oldest_at(&self, service: NodeId) -> Option<SagaId> {
+        self.services.get(&service)?.sagas.first().copied()
     }
 
     /// Returns a step whose request is due, and whose service has room for it among its `calls_max` calls.
@@ -126,6 +146,10 @@ fn load_of(saga: &Saga, step: usize) -> Load {
 
 fn is_counting(saga: &Saga) -> bool {
     !saga.is_suspended && (0..saga.steps.len()).any(|step| saga.deadline(step).is_some())
+}
+
+fn alarm(saga: &Saga) -> Option<u64> {
+    (0..saga.steps.len()).filter_map(|step| saga.alarm(step)).min().filter(|_| !saga.is_suspended)
 }
 
 fn timer(saga: &Saga) -> Option<Time> {

@@ -1,7 +1,7 @@
 //! Refusals of invalid plans, and encodings.
 
 use super::subject::{
-    Failure, Given, Intervention, Message, Plan, PlanError, STEPS_MAX, SagaId, SagaRecord, Step,
+    Failure, Given, Intervention, Message, Plan, PlanError, STEPS_MAX, SagaId, SagaRecord, ServiceFloor, Step,
 };
 use bytes::Bytes;
 use std::fmt::Debug;
@@ -70,13 +70,21 @@ fn messages_and_records_round_trip() {
     round_trips([
         Message::Act {
             floor,
+            service_floor: ServiceFloor::LOWEST,
             saga,
             step: name.clone(),
             work: work.clone(),
             given: given.clone(),
             is_final: true,
         },
-        Message::Compensate { floor, saga, step: name.clone(), work: work.clone(), given },
+        Message::Compensate {
+            floor,
+            service_floor: ServiceFloor::LOWEST,
+            saga,
+            step: name.clone(),
+            work: work.clone(),
+            given,
+        },
         Message::Acted { saga, step: name.clone(), output: work.clone() },
         Message::Compensated { saga, step: name.clone() },
         Message::Failed { saga, step: name, is_compensation: false, failure: failure.clone() },

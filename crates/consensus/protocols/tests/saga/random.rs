@@ -2,7 +2,7 @@
 //! money may be lost.
 
 use super::subject::{
-    Amount, Intervention, Limits, Movement, Outcome, Plan, Request, SagaId, SagaRecord, Step,
+    Amount, Config, Intervention, Limits, Movement, Outcome, Plan, Request, SagaId, SagaRecord, Step, Wait,
 };
 use super::world::{ORCHESTRATOR, RETRY, World, account, intervention};
 use crate::driver::simulated::{Run, faults};
@@ -25,7 +25,8 @@ pub fn drive(seed: u64, total: &mut Totals) {
     let banks = 2 + seed % 2;
     let script = faults(seed, banks + 1, None);
     let calls_max = if seed.is_multiple_of(3) { 4 } else { 256 };
-    let mut run = Run::new(&script, World::new(banks, Limits { calls_max, ..Limits::default() }));
+    let config = Config { limits: Limits { calls_max, ..Limits::default() }, ..Config::default() };
+    let mut run = Run::new(&script, World::new(banks, config));
     while run.tick(Duration::from_millis(80)) {
         run.at(ORCHESTRATOR, |world, rng| act(world, rng, banks));
     }
@@ -81,7 +82,7 @@ fn plan(rng: &mut Rng, banks: u64) -> Plan {
         if pair > 0 && rng.chance(1, 2) {
             step = step.after(&["out0"]);
         }
-        step.waits_for_person = rng.chance(1, 10);
+        step.wait = if rng.chance(1, 10) { Wait::Person } else { Wait::None };
         steps.push(step);
         let put = format!("in{pair}");
         let action = Movement::Credit { account: account(to), amount: own(&out) };

@@ -66,6 +66,24 @@ fn a_restored_saga_waits_for_an_operator_even_after_a_late_result() {
 }
 
 #[test]
+fn an_approval_is_kept_without_ending_a_suspension_and_only_an_operator_can_turn_back() {
+    let step =
+        Step { wait: Wait::Person, is_pivot: true, ..Step::new("a", SERVICE, Bytes::new(), Bytes::new()) };
+    let began = SagaRecord::Began { saga: SAGA, plan: Plan::new(vec![step]) };
+    let mut orchestrator = recover(vec![began, SagaRecord::Restored { saga: SAGA, origin: "old".into() }]);
+    let refusal = Intervention::Refuse { step: "a".into(), why: String::new() };
+    assert_eq!(orchestrator.sagas()[&SAGA].check(&refusal), Err(Refusal::TooLate));
+
+    let approval = Intervention::Approve { step: "a".into(), value: Bytes::new() };
+    for (what, requests) in [(approval, 0), (Intervention::Continue, 1)] {
+        let mut out = Effects::default();
+        let request = Request::Intervene { ticket: Ticket(1), saga: SAGA, by: String::new(), what };
+        orchestrator.step(Time::ZERO, Input::Request(request), &mut out);
+        assert_eq!(out.sends.len(), requests);
+    }
+}
+
+#[test]
 fn a_resumed_saga_repeats_its_unfinished_step_with_a_new_deadline() {
     assert_eq!(finish(Intervention::Continue), ["Act b", "Act c", "Act d"]);
 }

@@ -10,6 +10,11 @@
 //! | `step all sweep a` | takes all money |
 //! | … `pivot`, `person`, `forever` | at the end of a step: it is the pivot, it waits for manual intervention, it has no compensation |
 //! | … `timeout 30s`, `deadline 1s` | at the end of a step: replaces one of the timeouts in [`RETRY`] |
+//! | … `person-in-time` | at the end of a step: it waits for an approval until its deadline |
+//! | `timer nap 10s`, `timer nap until 5000`, `approval review` | adds a step without an action, with the same endings |
+//! | `tick 1s` | before `start`: the orchestrator records its clock |
+//! | `clock 5000` | the host reports the time of its wall clock |
+//! | `approve s review 30`, `approve s out`, `refuse s review`, `skip s nap` | a person ends a wait |
 //! | `begin s` | begins a saga of these steps, called s |
 //! | `cancel s`, `resume s out` | cancels the saga; resumes a step after manual intervention |
 //! | `resolve s out done 30`, `resolve s out undone` | an operator states the result of a step |
@@ -22,12 +27,13 @@
 //! | `expect …` | see [`Runner::expect`] |
 
 use super::subject::{
-    Amount, Failure, Intervention, Limits, Message, Movement, Outcome as SagaOutcome, Plan, Request, SagaId,
-    Step, StepState,
+    Amount, Config, Failure, Intervention, Message, Movement, Outcome as SagaOutcome, Plan, Request, SagaId,
+    Step, StepState, Wait,
 };
 use super::world::{ORCHESTRATOR, RETRY, World, intervention};
 use crate::driver::Driver;
 use crate::driver::golden::{self, Outcome, Verbs, check, duration, list, number, numbered, same};
+use bytes::Bytes;
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
 use synod_protocols::types::NodeId;
@@ -36,14 +42,14 @@ use synod_protocols::{Describe, Input, Wire};
 /// Runs a script. An error names the line, and says what was found.
 pub fn run(text: &str) -> Outcome {
     golden::run(
-        Runner { world: None, limits: Limits::default(), names: LiteMap::new(), steps: Vec::new() },
+        Runner { world: None, config: Config::default(), names: LiteMap::new(), steps: Vec::new() },
         text,
     )
 }
 
 struct Runner {
     world: Option<World>,
-    limits: Limits,
+    config: Config,
     names: LiteMap<String, Ticket>,
     steps: Vec<Step>,
 }
@@ -65,21 +71,41 @@ impl Verbs for Runner {
     fn command(&mut self, words: &[&str]) -> Outcome {
         match words {
             ["start", banks] => {
-                let mut world = World::new(number(banks)?, self.limits);
+                let mut world = World::new(number(banks)?, self.config);
                 world.network.trace = Some(String::new());
                 self.world = Some(world);
             }
             ["step", rest @ ..] => self.steps.push(step(rest)?),
+            ["timer", name, "until", time_ms, rest @ ..] => {
+                self.steps.push(waiting(name, Wait::Until { time_ms: number(time_ms)? }, rest)?);
+            }
+            ["timer", name, span, rest @ ..] => {
+                self.steps.push(waiting(name, Wait::For { duration: duration(span)? }, rest)?);
+            }
+            ["approval", name, rest @ ..] => self.steps.push(waiting(name, Wait::Approval, rest)?),
+            ["tick", span] => self.config.tick = Some(duration(span)?),
+            ["clock", time_ms] => {
+                let request = Request::WallClock { time_ms: number(time_ms)? };
+                self.started()?.ask(|_| request);
+            }
             ["begin", name] => {
                 let plan = Plan::new(std::mem::take(&mut self.steps));
                 self.ask(name, |ticket| Request::Begin { ticket, plan })?;
             }
-            ["limit", "sagas", value] => self.limits.sagas_max = number(value)? as usize,
-            ["limit", "calls", value] => self.limits.calls_max = number(value)? as usize,
-            ["cancel" | "resume" | "resolve", name, rest @ ..] => {
+            ["limit", "sagas", value] => self.config.limits.sagas_max = number(value)? as usize,
+            ["limit", "calls", value] => self.config.limits.calls_max = number(value)? as usize,
+            ["cancel" | "resume" | "resolve" | "approve" | "refuse" | "skip", name, rest @ ..] => {
                 let what = match (words[0], rest) {
                     ("cancel", []) => Intervention::Cancel,
                     ("resume", [step]) => Intervention::Resume { step: (*step).into() },
+                    ("approve", [step]) => {
+                        Intervention::Approve { step: (*step).into(), value: Bytes::new() }
+                    }
+                    ("approve", [step, value]) => {
+                        Intervention::Approve { step: (*step).into(), value: number(value)?.to_bytes() }
+                    }
+                    ("refuse", [step]) => Intervention::Refuse { step: (*step).into(), why: "no".into() },
+                    ("skip", [step]) => Intervention::SkipWait { step: (*step).into() },
                     ("resolve", [step, "undone"]) => Intervention::Undone { step: (*step).into() },
                     ("resolve", [step, "done", moved]) => {
                         Intervention::Done { step: (*step).into(), output: number(moved)?.to_bytes() }
@@ -134,6 +160,7 @@ impl Runner {
     /// | `expect s step out stuck`, `expect s step out attempts 2` | the step needs an operator; it has failed twice |
     /// | `expect a 70` | the balance that everybody sees |
     /// | `expect given b1 Compensate out=30` | the outputs in the latest such message in flight to the bank |
+    /// | `expect floors b1 1 3` | the floor of all sagas and that of the bank, in the latest action in flight to it |
     fn expect(&mut self, words: &[&str]) -> Outcome {
         let world = self.started()?;
         match words {
@@ -149,6 +176,14 @@ impl Runner {
                     format!("{}={moved}", given.step)
                 });
                 same(list(given), wanted.join(" "))
+            }
+            ["floors", to, wanted @ ..] => {
+                match world.network.flight.between(ORCHESTRATOR, Self::node(to)?).next_back() {
+                    Some(Message::Act { floor, service_floor, .. }) => {
+                        same(format!("{} {}", floor.0, service_floor.saga.0), wanted.join(" "))
+                    }
+                    _ => Err("there is no such message".into()),
+                }
             }
             [account, wanted] if wanted.parse::<u64>().is_ok() => {
                 same(world.balance(bank_of(account)).to_string(), wanted)
@@ -241,7 +276,18 @@ fn step(words: &[&str]) -> Result<Step, String> {
         "sweep" => (Movement::Sweep { account: account.clone() }, Movement::Credit { account, amount: own }),
         _ => return Err(format!("a bank cannot {what}")),
     };
-    let mut step = Step { retry: RETRY, ..Step::new(name, bank, action.to_bytes(), undo.to_bytes()) };
+    with_endings(Step::new(name, bank, action.to_bytes(), undo.to_bytes()), rest)
+}
+
+fn waiting(name: &str, wait: Wait, rest: &[&str]) -> Result<Step, String> {
+    with_endings(
+        Step { wait, compensation: None, ..Step::new(name, bank_of("a"), Bytes::new(), Bytes::new()) },
+        rest,
+    )
+}
+
+fn with_endings(mut step: Step, rest: &[&str]) -> Result<Step, String> {
+    step.retry = RETRY;
     let mut words = rest.iter();
     while let Some(word) = words.next() {
         match *word {
@@ -252,7 +298,8 @@ fn step(words: &[&str]) -> Result<Step, String> {
             "pivot" => (step.is_pivot, step.compensation) = (true, None),
             "timeout" => step.retry.timeout = duration(words.next().ok_or("which timeout?")?)?,
             "deadline" => step.retry.deadline = duration(words.next().ok_or("which deadline?")?)?,
-            "person" => step.waits_for_person = true,
+            "person" => step.wait = Wait::Person,
+            "person-in-time" => step.wait = Wait::PersonInTime,
             "forever" => step.compensation = None,
             _ => return Err(format!("what is `{word}`?")),
         }

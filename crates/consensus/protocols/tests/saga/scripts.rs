@@ -5,7 +5,7 @@ use crate::driver::golden::{caught, every_script_holds};
 
 #[test]
 fn every_script_of_sagas_holds() {
-    every_script_holds("saga/scripts", 37, |_, text| vec![("saga", caught(|| script::run(text)))]);
+    every_script_holds("saga/scripts", 63, |_, text| vec![("saga", caught(|| script::run(text)))]);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! done after it was undone.
 
 use super::subject::{
-    BankService, Config, Event, Intervention, Limits, Orchestrator, Outcome, Plan, Request, Retry, SagaId,
+    BankService, Config, Event, Intervention, Orchestrator, Outcome, Plan, Request, Retry, SagaId,
     SagaRecord, ServiceConfig, ServiceRecord,
 };
 use crate::driver::either::Either;
@@ -33,7 +33,7 @@ pub type Machine = Either<Orchestrator, BankService>;
 
 pub struct World {
     pub network: Network<Machine>,
-    limits: Limits,
+    config: Config,
     /// All records that were ever durable at the orchestrator. Checkpoints repeat some.
     pub history: Vec<SagaRecord>,
     pub asked: LiteMap<Ticket, RequestRecord>,
@@ -79,7 +79,7 @@ impl Driver for World {
 
     fn config(&self, id: NodeId, _: u64) -> Either<Config, ServiceConfig> {
         match id {
-            ORCHESTRATOR => Either::Left(Config { limits: self.limits, ..Config::default() }),
+            ORCHESTRATOR => Either::Left(self.config),
             _ => Either::Right(ServiceConfig::new([(account(id), BALANCE)])),
         }
     }
@@ -128,10 +128,10 @@ impl Driver for World {
 }
 
 impl World {
-    pub fn new(banks: u64, limits: Limits) -> World {
+    pub fn new(banks: u64, config: Config) -> World {
         let mut world = World {
             network: Network::default(),
-            limits,
+            config,
             history: Vec::new(),
             asked: LiteMap::new(),
             paused: BTreeSet::new(),

@@ -10,6 +10,7 @@
 //!
 //! The service must store the key durably before it responds. It can forget sagas below the number in
 //! `Synod-Floor`, if it recognises their late requests by that number or by `Synod-Began-Ms`.
+//! `Synod-Service-Floor` has the id of the registration, and a floor that only its own sagas hold back.
 //! With `Synod-Refusal: open`, a refusal is not final and should not be remembered: the step
 //! may be repeated after someone has fixed the cause.
 //!
@@ -89,11 +90,13 @@ impl HttpService {
         began_ms: u64,
         origin: Option<&str>,
     ) -> Option<Message> {
-        let (floor, saga, step, work, given, is_final) = match message {
-            Message::Act { floor, saga, step, work, given, is_final } => {
-                (floor, saga, step, work, given, Some(is_final))
+        let (floor, service_floor, saga, step, work, given, is_final) = match message {
+            Message::Act { floor, service_floor, saga, step, work, given, is_final } => {
+                (floor, service_floor, saga, step, work, given, Some(is_final))
             }
-            Message::Compensate { floor, saga, step, work, given } => (floor, saga, step, work, given, None),
+            Message::Compensate { floor, service_floor, saga, step, work, given } => {
+                (floor, service_floor, saga, step, work, given, None)
+            }
             _ => return None,
         };
         let is_compensation = is_final.is_none();
@@ -101,11 +104,13 @@ impl HttpService {
         let cluster = origin.map_or_else(|| self.cluster.clone(), escape);
         let key = format!("{cluster}/{saga}/{}/{kind}", escape(&step));
         let floor = floor.0.to_string();
+        let service_floor = format!("{}:{}", service_floor.service.0, service_floor.saga.0);
         let began_ms = began_ms.to_string();
         let headers = [
             ("idempotency-key", key.as_str()),
             ("synod-began-ms", began_ms.as_str()),
             ("synod-floor", floor.as_str()),
+            ("synod-service-floor", service_floor.as_str()),
             ("synod-refusal", if is_final == Some(true) { "final" } else { "open" }),
             ("traceparent", traceparent),
         ];

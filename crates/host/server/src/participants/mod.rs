@@ -32,6 +32,7 @@ pub use synod_postgres::{InvalidUrl, Postgres, RegistrationError};
 pub use synod_service::member::transactions::reservations;
 pub use synod_service::member::transactions::service_response::DECLINED;
 pub use synod_service::member::transactions::service_work::{self, BadWork, OUTPUT_BYTES_MAX};
+pub use synod_service::member::transactions::waits;
 pub use synod_service::member::transactions::{
     BadEnvelope, BadUrl, Base, Credentials, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX,
     MESSAGES_PATH, PeerError, RemoteKeyspace, To,

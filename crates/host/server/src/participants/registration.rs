@@ -9,7 +9,7 @@ use synod_runtime::tls::Identity;
 use synod_service::member::transactions::registration::credentials;
 
 /// Headers that the adapter or its client sets.
-const OWN_HEADERS: [&str; 9] = [
+const OWN_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "content-type",
@@ -17,6 +17,7 @@ const OWN_HEADERS: [&str; 9] = [
     "idempotency-key",
     "synod-floor",
     "synod-refusal",
+    "synod-service-floor",
     "traceparent",
     "transfer-encoding",
 ];

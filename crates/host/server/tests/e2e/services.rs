@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_protocols::saga::{
-    Failure, Given, Intervention, Message, Outcome, PauseReason, Plan, Retry, SagaId, Step,
+    Failure, Given, Intervention, Message, Outcome, PauseReason, Plan, Retry, SagaId, ServiceFloor, Step,
 };
 use synod_server::participants::{HttpService, OUTPUT_BYTES_MAX, service_work};
 
@@ -186,6 +186,7 @@ fn after_the_pivot_a_refused_step_can_be_resumed() {
         // A deposit that does not belong to the saga.
         let deposit = Message::Act {
             floor: SagaId(1),
+            service_floor: ServiceFloor::LOWEST,
             saga: SagaId(99),
             step: "deposit".into(),
             work: post("/credit", json!({"account": "b", "amount": 5})),
@@ -216,6 +217,7 @@ fn any_outputs_and_names_are_sent_within_the_size_limits() {
         let service = HttpService::new(&web.url(), "c/1").expect("an address");
         let act = |path: &str, given: Vec<Given>| Message::Act {
             floor: SagaId(3),
+            service_floor: ServiceFloor::LOWEST,
             saga: SagaId(4),
             step: "a/b c".into(),
             work: post(path, json!({})),

@@ -27,6 +27,7 @@ mod prepared;
 mod quotas;
 mod saga_operations;
 mod saga_start;
+mod saga_waits;
 mod sagas;
 mod sessions;
 mod space;

@@ -134,6 +134,8 @@ pub enum Scope {
     Coordinator = 6,
     /// The member's certificate on connections to that coordinator.
     MemberCertificate = 7,
+    /// Approving and refusing the steps of sagas that have the permission's name.
+    Approval = 11,
     /// A range of Consul's keys.
     ConsulKeys = 16,
     /// Consul's sessions.
@@ -156,6 +158,7 @@ impl Scope {
             Self::Events => "EVENTS",
             Self::Coordinator => "COORDINATOR",
             Self::MemberCertificate => "MEMBER_CERTIFICATE",
+            Self::Approval => "APPROVAL",
             Self::ConsulKeys => "CONSUL_KEYS",
             Self::ConsulSessions => "CONSUL_SESSIONS",
             Self::ConsulCatalog => "CONSUL_CATALOG",
@@ -172,6 +175,7 @@ impl Scope {
             "EVENTS" => Some(Self::Events),
             "COORDINATOR" => Some(Self::Coordinator),
             "MEMBER_CERTIFICATE" => Some(Self::MemberCertificate),
+            "APPROVAL" => Some(Self::Approval),
             "CONSUL_KEYS" => Some(Self::ConsulKeys),
             "CONSUL_SESSIONS" => Some(Self::ConsulSessions),
             "CONSUL_CATALOG" => Some(Self::ConsulCatalog),

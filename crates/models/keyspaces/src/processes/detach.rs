@@ -79,6 +79,9 @@ pub fn detach(
     mut applied: Index,
 ) -> Result<(Unfinished, Index), OfflineError> {
     let last_saga = last_saga(state)?;
+    let is_tick =
+        |record: &_| matches!(SagaRecord::from_bytes(Clone::clone(record)), Ok(SagaRecord::Tick { .. }));
+    let last_tick = state.records(ProcessId::Orchestrator)?.into_iter().rfind(is_tick);
     state.forget_journal(ProcessId::Orchestrator)?;
     let coordinator = commit::Config::new(coordinator_of(old));
     let mut host = ProcessHost::new(HostConfig {
@@ -102,6 +105,10 @@ pub fn detach(
             ProcessId::Orchestrator,
             SagaRecord::Counted { saga }.to_bytes(),
         )?;
+    }
+    if let Some(tick) = last_tick {
+        // The timers of unfinished sagas refer to this clock.
+        append(state, &mut applied, member, ProcessId::Orchestrator, tick)?;
     }
     Ok((unfinished, applied))
 }

@@ -52,12 +52,17 @@ impl SagaClients {
 
 impl ProcessHost {
     pub(super) fn on_saga(&mut self, now: Time, request: Request, out: &mut Outbox) {
-        let Some(ticket) = request.ticket() else { return };
+        let Some(ticket) = request.ticket() else {
+            return self.orchestrate(now, Input::Request(request), out);
+        };
         if self.saga_clients.waiting.len() >= self.config.waiting_max {
             return out.fail(ticket, Failure::Busy(Limit::Waiting));
         }
         let saga = match &request {
-            Request::Begin { .. } | Request::Reserve { .. } | Request::Load { .. } => SagaId::default(),
+            Request::Begin { .. }
+            | Request::Reserve { .. }
+            | Request::Load { .. }
+            | Request::WallClock { .. } => SagaId::default(),
             Request::Intervene { saga, .. } | Request::Settle { saga, .. } => *saga,
             Request::Report { message, .. } => message.step().0,
         };

@@ -17,6 +17,7 @@ use synod_protocols::commit::{Changes, CoordinatorRecord, Item, ParticipantRecor
 use synod_protocols::log::Index;
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+use synod_replica::Versions;
 use synod_replica::model::ModelError;
 
 /// Id of a process that is hosted on the log.
@@ -99,14 +100,19 @@ impl Step {
         Step { process, entry, writes: Vec::new(), resolution: Resolution::Settled, check: None }
     }
 
-    /// True if this release can decode all records of the entry.
-    pub(super) fn is_decodable(&self) -> bool {
-        let Entry::Records { records, .. } = &self.entry else { return true };
-        records.iter().all(|record| match self.process {
-            ProcessId::Keyspace(_) => ParticipantRecord::from_bytes(record.clone()).is_ok(),
-            ProcessId::Coordinator => CoordinatorRecord::from_bytes(record.clone()).is_ok(),
-            ProcessId::Orchestrator => SagaRecord::from_bytes(record.clone()).is_ok(),
-        })
+    /// Returns the cluster version that the entry needs, or `None` if this release cannot decode a record.
+    pub(super) fn required_version(&self) -> Option<u8> {
+        let Entry::Records { records, .. } = &self.entry else { return Some(Versions::FIRST) };
+        let version = |record: Bytes| match self.process {
+            ProcessId::Keyspace(_) => ParticipantRecord::from_bytes(record).map(|_| Versions::FIRST),
+            ProcessId::Coordinator => CoordinatorRecord::from_bytes(record).map(|_| Versions::FIRST),
+            ProcessId::Orchestrator => {
+                SagaRecord::from_bytes(record).map(|it| super::sagas::required_version(&it))
+            }
+        };
+        records
+            .iter()
+            .try_fold(Versions::FIRST, |newest, record| Some(newest.max(version(record.clone()).ok()?)))
     }
 
     /// Returns the entry with these changes of values.

@@ -542,7 +542,7 @@ impl DataModel for Keyspaces {
         match command {
             Command::Timed { .. } => None,
             Command::ExecuteWithSaga { .. } => Some(Versions::SECOND),
-            Command::Process { step } => step.is_decodable().then_some(Versions::FIRST),
+            Command::Process { step } => step.required_version(),
             Command::Execute { once: Once::Key { key }, .. }
             | Command::Abort { once: Once::Key { key }, .. }
                 if key.order_user().is_some() =>

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use synod_protocols::commit::Refusal;
 use synod_protocols::log::Index;
-use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord};
+use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord, Wait};
 use synod_protocols::{DecodeError, Reader, Wire, wire_format};
-use synod_replica::WallTime;
 use synod_replica::model::ModelError;
+use synod_replica::{Versions, WallTime};
 
 const SAGAS: &[u8] = b"g";
 const OPEN: &[u8] = b"o";
@@ -91,6 +91,20 @@ wire_format!(enum Mark { 1 => Acted { answer }, 2 => Refused { why }, 3 => Compe
 
 /// The records of a saga in their order, each with the time of its log entry.
 pub type History = Vec<(WallTime, SagaRecord)>;
+
+/// Returns the cluster version that a record needs. All later records of a saga that waits depend on its
+/// plan.
+pub(super) fn required_version(record: &SagaRecord) -> u8 {
+    use Intervention::{Approve, Refuse, SkipWait};
+    let is_new = match record {
+        SagaRecord::Began { plan, .. } => plan.steps.iter().map(|step| step.wait).any(Wait::is_timed),
+        SagaRecord::Intervened { what, .. } => {
+            matches!(what, Approve { .. } | Refuse { .. } | SkipWait { .. })
+        }
+        _ => false,
+    };
+    if is_new { Versions::SECOND } else { Versions::FIRST }
+}
 
 pub(super) fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
     [table, &(!saga.0).to_be_bytes()].concat()

@@ -198,6 +198,9 @@ impl TransactionHost {
                 self.groups.endpoints = endpoints;
                 self.groups.is_full = is_full;
             }
+            Input::WallClock { time_ms } => {
+                self.inputs.push_back(processes::Input::Saga(saga::Request::WallClock { time_ms }));
+            }
             Input::Interrupt => self.on_interrupt(context),
             Input::Timeout => self.on_timeout(context),
         }
@@ -224,6 +227,11 @@ impl TransactionHost {
             .chain(self.groups.leading.wake)
             .min()
             .filter(|_| self.leads())
+    }
+
+    /// Time since 1970 at which the host needs [`Input::WallClock`], in milliseconds.
+    pub fn first_alarm_ms(&self) -> Option<u64> {
+        self.processes.orchestrator()?.first_alarm_ms()
     }
 
     /// True if this member is the leader.

@@ -66,6 +66,11 @@ pub enum Input {
     /// The leader is about to stop. Requests that wait, and transactions that are not decided, end without an
     /// effect and with [`HostError::NotLeader`].
     Interrupt,
+    /// The time that a [saga waits for](super::TransactionHost::first_alarm_ms) has come.
+    WallClock {
+        /// Time since 1970 on a checked clock, in milliseconds.
+        time_ms: u64,
+    },
     /// The host's deadline has passed, or the state has changed. Pass it after each batch of other inputs.
     Timeout,
 }

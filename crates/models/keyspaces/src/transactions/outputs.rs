@@ -54,6 +54,8 @@ pub struct Planned<'a> {
     pub action: &'a Value,
     /// The compensation, in the API's JSON.
     pub compensation: Option<&'a Value>,
+    /// True if the step only lets time pass.
+    pub is_timer: bool,
 }
 
 /// An invalid reference to an output.
@@ -72,7 +74,7 @@ pub struct Misuse {
 /// # Errors
 /// The first invalid reference.
 pub fn check(steps: &[Planned<'_>]) -> Result<(), Misuse> {
-    let yields = steps.iter().map(|step| (step.name, OutputShape::of(step.action))).collect();
+    let yields = steps.iter().map(|step| (step.name, OutputShape::of(step))).collect();
     for (place, step) in steps.iter().enumerate() {
         let scope = |own| Scope { yields: &yields, step, own };
         let misuse = |is_compensation| move |why| Misuse { step: place, is_compensation, why };
@@ -90,11 +92,13 @@ enum OutputShape {
     /// A list with this number of values.
     Values(usize),
     Anything,
+    Nothing,
 }
 
 impl OutputShape {
-    fn of(action: &Value) -> OutputShape {
-        match action["ops"].as_array() {
+    fn of(step: &Planned<'_>) -> OutputShape {
+        match step.action["ops"].as_array() {
+            _ if step.is_timer => OutputShape::Nothing,
             Some(ops) if ops.iter().any(|op| op.get("scan").is_some()) => OutputShape::Anything,
             Some(ops) => OutputShape::Values(ops.iter().filter(|op| op.get("get").is_some()).count()),
             None => OutputShape::Anything,
@@ -133,7 +137,13 @@ impl Scope<'_> {
             return Err(format!("{} does not run after {step}: add {step} to its `after`", self.step.name));
         }
 
-        let OutputShape::Values(count) = found else { return Ok(()) };
+        let count = match found {
+            OutputShape::Values(count) => count,
+            OutputShape::Anything => return Ok(()),
+            OutputShape::Nothing => {
+                return Err(format!("{step} is a timer, and has no output: use another step"));
+            }
+        };
         let last = count.checked_sub(1).ok_or_else(|| {
             format!("{step} has no output, because it reads nothing: add a `get` to its operations")
         })?;
@@ -479,10 +489,29 @@ mod tests {
         let post = json!({"post": {"path": "/x", "body": {"key": output("nobody"), "note": "${read/0}"}}});
         let check_one = |action: Value, compensation: Value| {
             let steps = [
-                Planned { name: "read", after: vec![], action: &reads, compensation: Some(&reads) },
-                Planned { name: "post", after: vec!["read"], action: &post, compensation: Some(&post) },
-                Planned { name: "aside", after: vec![], action: &reads, compensation: Some(&reads) },
                 Planned {
+                    is_timer: false,
+                    name: "read",
+                    after: vec![],
+                    action: &reads,
+                    compensation: Some(&reads),
+                },
+                Planned {
+                    is_timer: false,
+                    name: "post",
+                    after: vec!["read"],
+                    action: &post,
+                    compensation: Some(&post),
+                },
+                Planned {
+                    is_timer: false,
+                    name: "aside",
+                    after: vec![],
+                    action: &reads,
+                    compensation: Some(&reads),
+                },
+                Planned {
+                    is_timer: false,
                     name: "last",
                     after: vec!["read", "post"],
                     action: &action,

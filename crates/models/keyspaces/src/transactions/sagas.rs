@@ -63,7 +63,7 @@ pub struct SagaStatus {
 pub struct StepStatus {
     /// Name of the step.
     pub name: String,
-    /// Name of its service.
+    /// Name of its service. Empty if it only waits.
     pub service: String,
     /// Id of that service.
     pub service_id: Option<NodeId>,
@@ -312,14 +312,16 @@ impl SagaStatus {
             history.into_iter().filter_map(|(time, record)| event(time, record, &saga)).collect();
         let (label, user_created) = Label::with_owner(&saga.plan);
         let steps = || saga.plan.steps.iter().zip(&saga.steps);
-        let pause = saga.steps.iter().find_map(|progress| progress.paused.as_ref().map(explain_pause));
+        let pause = steps().find_map(explain_pause);
+        let timer = steps().find(|(_, progress)| progress.paused == Some(PauseReason::Timer));
+        let timer = timer.map(|(planned, _)| format!("{} waits for its time", planned.name));
         let overdue = steps().find(|(_, progress)| progress.is_overdue).map(explain_overdue);
         let (name, why) = match (saga.is_over, saga.backward.clone(), pause) {
             (true, None, _) => ("done", None),
             (true, why, _) => ("compensated", why),
             _ if saga.is_suspended => ("paused", Some(SUSPENDED.to_owned())),
             (false, _, Some(pause)) => ("paused", Some(pause)),
-            (false, None, None) => ("running", overdue),
+            (false, None, None) => ("running", overdue.or(timer)),
             (false, why, None) => ("compensating", overdue.or(why)),
         };
         let step = |(planned, progress): (&Step, &Progress)| {
@@ -329,15 +331,22 @@ impl SagaStatus {
                 matches!(progress.state, StepState::Done { .. } | StepState::Refused | StepState::Undone);
             StepStatus {
                 name: planned.name.clone(),
-                service: participant_name(state.registry(), planned.service),
-                state: if progress.paused.is_some() { "paused" } else { step_state(&progress.state) },
-                service_id: (!planned.action.is_empty()).then_some(planned.service),
+                service: match planned.has_action() {
+                    true => participant_name(state.registry(), planned.service),
+                    false => String::new(),
+                },
+                state: match progress.paused {
+                    Some(PauseReason::Timer) => "started",
+                    Some(_) => "paused",
+                    None => step_state(&progress.state),
+                },
+                service_id: planned.has_action().then_some(planned.service),
                 is_stuck: progress.is_stuck(),
                 is_compensating: matches!(progress.state, StepState::Undoing { .. }),
                 began: events().next().map(|it| it.time),
                 ended: events().next_back().filter(|_| has_ended).map(|it| it.time),
                 after: planned.after.clone(),
-                output: progress.state.output().cloned(),
+                output: progress.state.output().filter(|_| !planned.wait.is_timer()).cloned(),
                 attempts: progress.attempts,
                 error: progress.failure.as_ref().map(|failure| failure.why().to_owned()).or_else(dropped),
             }
@@ -370,7 +379,7 @@ fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> Option<SagaEvent> {
     let (event, why) = match record {
         SagaRecord::Counted { .. } | SagaRecord::Tick { .. } | SagaRecord::Waiting { .. } => return None,
         SagaRecord::Began { .. } => ("began", None),
-        SagaRecord::Started { .. } => ("started", None),
+        SagaRecord::Started { .. } | SagaRecord::Paused { why: PauseReason::Timer, .. } => ("started", None),
         SagaRecord::Done { .. } => ("done", None),
         SagaRecord::Refused { .. } => ("refused", None),
         SagaRecord::Backward { why, .. } => ("compensating", Some(why)),
@@ -423,9 +432,15 @@ fn explain_overdue((planned, progress): (&Step, &Progress)) -> String {
     format!("{name} is overdue and cannot be given up ({last}): repair its service, or resolve the step")
 }
 
-fn explain_pause(why: &PauseReason) -> String {
-    match why {
-        PauseReason::Planned => "the saga's plan says that a person starts this step: resume it".to_owned(),
+fn explain_pause((planned, progress): (&Step, &Progress)) -> Option<String> {
+    let name = &planned.name;
+    Some(match progress.paused.as_ref()? {
+        PauseReason::Timer => return None,
+        PauseReason::Planned if progress.is_overdue => format!(
+            "{name} was not approved before its deadline, and the saga is not undone because its pivot may \
+             have run: decide on the step or the saga"
+        ),
+        PauseReason::Planned => format!("{name} waits for approval"),
         PauseReason::Forward { why } => format!(
             "a step was refused ({why}), and the saga is not undone because its pivot may have run: fix the \
              cause, then resume the step"
@@ -433,5 +448,5 @@ fn explain_pause(why: &PauseReason) -> String {
         PauseReason::Backward { why } => {
             format!("a step could not be compensated ({why}): fix the cause, then resume the step")
         }
-    }
+    })
 }

@@ -208,13 +208,13 @@ impl Process for BankService {
             return;
         }
         match message {
-            Message::Act { floor, saga, step, work, given, is_final } => {
-                if self.is_open(floor, saga) {
+            Message::Act { floor, service_floor, saga, step, work, given, is_final } => {
+                if self.is_open(floor.max(service_floor.saga), saga) {
                     self.on_act(from, (saga, step), &work, (&given, is_final), out);
                 }
             }
-            Message::Compensate { floor, saga, step, work, given } => {
-                if self.is_open(floor, saga) {
+            Message::Compensate { floor, service_floor, saga, step, work, given } => {
+                if self.is_open(floor.max(service_floor.saga), saga) {
                     self.on_compensate(from, saga, step, &work, &given, out);
                 }
             }

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::time::Duration;
 use synod_api::keyspaces::{Kind, Write};
 use synod_api::locks;
-use synod_client::plan::Operations;
+use synod_client::plan::{Operations, Output};
 use synod_client::{
     Client, Consistency, Error, ErrorCode, Keyspace, LockOptions, Login, Method, Operation, Order, Request,
     Result, Saga, SagaFilter, SagaState, Text, Transaction,
@@ -169,6 +169,27 @@ async fn an_order_gets_its_saga_and_the_result_of_its_participant_again() -> Res
         assert_eq!(client.wait_for_saga(&started.result()?).await?.state, SagaState::Done);
     }
     assert_eq!(client.default_keyspace().get("count").await?, Some("22".into()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_saga_waits_for_times_and_for_an_approval() -> Result<()> {
+    let cluster = Cluster::start(&[]);
+    let client = cluster.client();
+    let day = Duration::from_hours(24);
+    let mut saga = Saga::new("bonus");
+    saga.wait("nap", day);
+    saga.wait_until("soon", std::time::SystemTime::now() + Duration::from_millis(300));
+    saga.approval("review", day);
+    saga.step("pay", "bank", Operations::new().put("bonus", Output::new("review"))).pivot();
+    let approved = client.start_saga(&saga).await?;
+    let refused = client.start_saga(&saga).await?;
+
+    client.approve_saga_with(&approved, "review", 7).await?;
+    client.skip_saga_wait(&approved, "nap").await?;
+    client.refuse_saga(&refused, "review", "too much").await?;
+    assert_eq!(client.wait_for_saga(&approved).await?.steps[2].output, Some(7.into()));
+    assert_eq!(client.wait_for_saga(&refused).await?.state, SagaState::Compensated);
     Ok(())
 }
 

@@ -23,6 +23,7 @@ use synod_protocols::commit::{self, Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::log::Epoch;
 use synod_protocols::log::{self, Index};
 use synod_protocols::{NodeId, Time, saga};
+use synod_replica::clock::ClockStatus;
 use synod_replica::{Change, Reply, Request};
 
 type EntryTicket = Ticket<(Index, synod_keyspaces::Response)>;
@@ -31,6 +32,8 @@ type EntryTicket = Ticket<(Index, synod_keyspaces::Response)>;
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+/// Longest pause between two readings of the wall clock while a saga waits for a time. It may be corrected.
+const CLOCK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Driver {
@@ -158,6 +161,7 @@ impl Driver {
             self.is_dirty = false;
             self.maybe_hand_over(cx);
         }
+        self.follow_wall_clock(cx);
         if let Some(deadline) = self.host(cx).deadline() {
             cx.wake_at(deadline);
         }
@@ -165,6 +169,22 @@ impl Driver {
             leadership.count_moves(cx);
             leadership.maybe_sweep(cx);
         }
+    }
+
+    /// Ends the waits of sagas for a time. That cannot be taken back, so it needs a clock that a quorum has
+    /// confirmed. Even the time of the log can be years ahead, if a leader has just started with a wrong
+    /// clock.
+    fn follow_wall_clock(&mut self, cx: &mut Context<'_>) {
+        let Some(due_ms) = self.host(cx).first_alarm_ms() else { return };
+        let clock = cx.env.wall_clock();
+        if clock.status() != ClockStatus::Checked {
+            return cx.wake_at(cx.now + CLOCK_PAUSE_MAX);
+        }
+        let time_ms = clock.log_time(cx.now).0;
+        if due_ms <= time_ms {
+            self.step(cx, Input::WallClock { time_ms });
+        }
+        cx.wake_at(cx.now + Duration::from_millis(due_ms.saturating_sub(time_ms)).min(CLOCK_PAUSE_MAX));
     }
 
     /// Transfers the leadership if this member's clock is wrong. Only leaders use their clocks.

@@ -14,6 +14,7 @@ pub mod reservations;
 pub mod service_response;
 pub mod service_work;
 mod url;
+pub mod waits;
 
 pub use envelope::{
     BadEnvelope, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH, RemoteKeyspace, To,

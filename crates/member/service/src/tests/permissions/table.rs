@@ -56,6 +56,13 @@ fn http(route: &str, body: impl ToString, least: Least) -> Case {
     Case(route.to_owned(), Request::Http(line, body.to_string()), least)
 }
 
+/// Returns a request about the approval `x` of the first saga.
+fn decision(action: &str, body: Value) -> Case {
+    let request = Request::Http(format!("POST /v1/sagas/s1/steps/x/{action}"), body.to_string());
+    let route = format!("POST /v1/sagas/{{id}}/steps/{{step}}/{action}");
+    Case(route, request, Grants(vec![named(Scope::Approval, "x")]))
+}
+
 fn store(prefix: &'static str, accesses: &[PermissionType]) -> Least {
     // One role cannot have two permissions for the same range.
     let prefix_of = |place: usize| &prefix[..prefix.len() - place];
@@ -222,6 +229,9 @@ fn routes() -> Vec<Case> {
         http("GET /v1/sagas/{id}", "", one(scoped(Scope::Sagas, "", Read))),
         http("POST /v1/sagas/{id}/steps/{step}/resolve", json!({}), Root),
         http("POST /v1/saga-results", json!({}), AnyLike(named(Scope::Participant, "shop"))),
+        http("POST /v1/sagas/{id}/steps/{step}/skip-wait", "", Root),
+        decision("approve", json!({})),
+        decision("refuse", json!({"why": "no"})),
         http("POST /v1/sagas/{id}/resume", "", one(scoped(Scope::Sagas, "", Readwrite))),
         http("POST /v1/sagas/{id}/cancel", "", one(scoped(Scope::Sagas, "", Readwrite))),
         http("POST /v1/sagas/{id}/steps/{step}/resume", "", one(scoped(Scope::Sagas, "", Readwrite))),
@@ -284,6 +294,7 @@ fn all_others(needed: Option<&Permission>) -> Vec<Permission> {
             .map(|scope| named(scope, "")),
     );
     all.extend(["shop", "none", "bank"].map(|name| named(Scope::Participant, name)));
+    all.extend(["x", "y"].map(|name| named(Scope::Approval, name)));
     all.extend(["bank", "other"].map(|name| coordinator(name, u64::MAX >> 1)));
     all.retain(|has| needed.is_none_or(|needed| (has.scope, &has.name) != (needed.scope, &needed.name)));
     all
@@ -294,6 +305,9 @@ fn every_call_and_route_needs_exactly_its_permission() {
     let root = single();
     root.create("bank", "linearizable");
     assert_eq!(root.status("PUT /v1/participants/shop", json!({"kind": "http", "url": "http://shop"})), 201);
+    let approval = json!({"name": "x", "waits-for-person": true, "deadline-ms": 6_000_000});
+    let last = json!({"name": "y", "service": "bank", "action": {"ops": []}, "after": ["x"], "pivot": true});
+    assert_eq!(root.status("POST /v1/sagas", json!({"name": "t", "steps": [approval, last]})), 201);
     root.send("Lease/LeaseGrant", &pb::LeaseGrantRequest { id: LEASE, ttl: 6_000 }).unwrap();
     root.send("KV/Put", &pb::PutRequest { lease: LEASE, ..put("leased", "") }).unwrap();
     let plain = root.add_user("plain");

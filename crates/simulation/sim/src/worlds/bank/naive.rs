@@ -9,7 +9,7 @@ use litemap::LiteMap;
 use std::collections::VecDeque;
 use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
-use synod_protocols::saga::{Message, SagaId};
+use synod_protocols::saga::{Message, SagaId, ServiceFloor};
 use synod_protocols::{NodeId, Rng, Time, Wire};
 
 /// The remaining steps of each transfer, kept only in memory. If the client crashes, a bank refuses the
@@ -43,7 +43,18 @@ impl Naive {
             let floor = SagaId(0);
             let work = action.to_bytes();
             let given = Vec::new();
-            (bank, Message::Act { floor, saga, step, work, given, is_final: true })
+            (
+                bank,
+                Message::Act {
+                    floor,
+                    service_floor: ServiceFloor::LOWEST,
+                    saga,
+                    step,
+                    work,
+                    given,
+                    is_final: true,
+                },
+            )
         };
         self.open.insert(ticket.0, all.into_iter().map(step).collect());
         out.events.push(Told::Opened(ticket, ticket_name(ticket)));

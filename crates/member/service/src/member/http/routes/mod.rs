@@ -50,6 +50,7 @@ pub(super) static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         orders::routes,
         locks::routes,
         sagas::routes,
+        sagas::decision_routes,
         messages::routes,
         health::routes,
         monitoring::routes,

@@ -1,7 +1,7 @@
 //! The default fingerprint of a saga's order, which is the same for all clients.
 //!
-//! It covers what the steps do and in which order. The saga's name, timeouts and the spelling of the JSON do
-//! not count.
+//! It covers what the steps do and in which order. The saga's name, the times of its steps and the spelling
+//! of the JSON do not count, so a retry may compute a wait anew.
 
 use super::super::prelude::*;
 use super::status::planned;

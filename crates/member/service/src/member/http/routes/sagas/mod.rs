@@ -1,5 +1,6 @@
 //! Sagas: sequences of steps, each with a compensation that undoes it.
 
+mod decisions;
 mod fingerprint;
 mod in_transaction;
 mod plan;
@@ -143,8 +144,8 @@ routes!(
 
     /// Resume a step
     ///
-    /// Approves a step, or retries its unfinished action or compensation at once. It also ends the pause of a
-    /// restored saga.
+    /// Retries its unfinished action or compensation at once, or approves an action that waits for a person.
+    /// It also ends the pause of a restored saga.
     #[route(
         "POST /v1/sagas/{id}/steps/{step}/resume",
         Access::Write(Scope::Sagas),
@@ -214,6 +215,10 @@ routes!(
         change(cx, SagaRequest::Report { from, message })
     }
 );
+
+pub(super) fn decision_routes() -> Vec<super::Route> {
+    decisions::routes()
+}
 
 /// Returns the service that has received an idempotency key, if the user may report for it.
 fn reporting_service(cx: &Context<'_, '_>, key: &StepKey) -> Result<NodeId, Halt> {

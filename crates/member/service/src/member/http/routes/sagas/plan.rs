@@ -2,8 +2,9 @@
 
 use super::super::orders;
 use super::super::prelude::*;
+use super::decisions::require_upgrade;
 use crate::member::http::permissions::{Keys, access_of};
-use crate::member::transactions::{registration, service_work};
+use crate::member::transactions::{registration, service_work, waits};
 use bytes::Bytes;
 use serde_json::Value;
 use std::fmt::Display;
@@ -14,7 +15,7 @@ use synod_keyspaces::transactions::check_op;
 use synod_keyspaces::transactions::outputs::{self, Misuse, Outline, Planned};
 use synod_keyspaces::{IdempotencyKey, Label};
 use synod_protocols::NodeId;
-use synod_protocols::saga::{Plan, PlanError, Retry, STEPS_MAX, Step};
+use synod_protocols::saga::{Plan, PlanError, Retry, STEPS_MAX, Step, Wait};
 
 /// Maximum length of the name of a saga or step, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -27,7 +28,8 @@ pub(super) fn of_request(
     key: Option<IdempotencyKey>,
 ) -> Result<Plan, Halt> {
     check_size(&request.steps)?;
-    request.steps.iter().try_for_each(|step| permit_step(cx, step))?;
+    let actions = || request.steps.iter().filter(|step| !step.service.is_empty());
+    actions().try_for_each(|step| permit_step(cx, step))?;
     let label = Label {
         name: request.name.clone(),
         user: cx.user().to_owned(),
@@ -41,7 +43,8 @@ pub(super) fn of_request(
         let why = format!("the name of a saga or step is empty or too long: use 1 to {NAME_BYTES_MAX} bytes");
         return Err(wrong(why).into());
     }
-    let steps = request.steps.iter().map(|step| convert(cx, step)).collect::<Result<_, _>>()?;
+    let first = actions().next().map(|step| step.service.as_str());
+    let steps = request.steps.iter().map(|step| convert(cx, step, first)).collect::<Result<_, _>>()?;
     check_references(&request.steps)?;
     Ok(Plan { steps, label: label.encode(cx.user_created(), orders::for_label(cx, request.order.as_ref())) })
 }
@@ -80,19 +83,23 @@ fn permit_step(cx: &Context<'_, '_>, step: &api::Step) -> Result<(), Halt> {
     Ok(())
 }
 
-fn convert(cx: &Context<'_, '_>, step: &api::Step) -> Result<Step, ApiError> {
-    let service = service(cx, &step.service)?;
+/// A step without an action counts against the limits of `first`, the first service of the plan.
+fn convert(cx: &Context<'_, '_>, step: &api::Step, first: Option<&str>) -> Result<Step, ApiError> {
+    let wait = supported(cx, waits::of(step).map_err(wrong)?)?;
+    let has_action = !step.service.is_empty();
+    let name = if has_action { Some(step.service.as_str()) } else { first };
+    let service = service(cx, name.ok_or_else(|| wrong(waits::NO_ACTION.into()))?)?;
     let encode =
         |role, work| service.encode(cx, work, &|why| wrong(format!("the {role} of {}: {why}", step.name)));
     let default = Retry::default();
     Ok(Step {
-        action: encode("action", &step.action)?,
+        action: if has_action { encode("action", &step.action)? } else { Bytes::new() },
         compensation: step.compensation.as_ref().map(|undo| encode("compensation", undo)).transpose()?,
         service: service.id(),
         name: step.name.clone(),
         after: step.after.clone(),
         is_pivot: step.pivot,
-        waits_for_person: step.waits_for_person,
+        wait,
         retry: Retry {
             timeout: step.timeout_ms.map_or(default.timeout, Duration::from_millis),
             backoff: step.backoff_ms.map_or(default.backoff, Duration::from_millis),
@@ -102,6 +109,16 @@ fn convert(cx: &Context<'_, '_>, step: &api::Step) -> Result<Step, ApiError> {
     })
 }
 
+/// Until an upgrade is finalized, a deadline does not limit the approval of an action, as in the first
+/// release.
+fn supported(cx: &Context<'_, '_>, wait: Wait) -> Result<Wait, ApiError> {
+    match (wait, require_upgrade(cx, "a step without an action")) {
+        (Wait::None | Wait::Person, _) | (_, Ok(())) => Ok(wait),
+        (Wait::PersonInTime, Err(_)) => Ok(Wait::Person),
+        (_, Err(error)) => Err(error),
+    }
+}
+
 /// Checks that steps use only outputs that exist when they run.
 fn check_references(steps: &[api::Step]) -> Result<(), ApiError> {
     let planned = steps.iter().map(|step| Planned {
@@ -109,6 +126,7 @@ fn check_references(steps: &[api::Step]) -> Result<(), ApiError> {
         after: step.after.iter().map(String::as_str).collect(),
         action: &step.action,
         compensation: step.compensation.as_ref(),
+        is_timer: waits::of(step).is_ok_and(Wait::is_timer),
     });
     outputs::check(&Vec::from_iter(planned)).map_err(|Misuse { step, is_compensation, why }| {
         let role = if is_compensation { "compensation" } else { "action" };

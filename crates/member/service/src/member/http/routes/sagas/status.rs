@@ -5,6 +5,7 @@ use super::super::prelude::*;
 use super::{find, is_visible, may_read_all, parse_id, unknown};
 use crate::member::http::permissions::denied;
 use crate::member::reads::Reader;
+use crate::member::transactions::waits;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use synod_api::sagas::{self as api, Saga, SagaPage};
@@ -87,18 +88,24 @@ pub(super) fn in_full(cx: &Context<'_, '_>, id: SagaId) -> Result<Saga, ApiError
 
 /// Returns a stored step as its client has sent it, with all defaults.
 pub(super) fn planned(stored: &saga::Step, service: &str) -> api::Step {
+    let wait = waits::requested(stored);
+    let limit = |time| stored.has_action().then(|| millis(time));
     api::Step {
         name: stored.name.clone(),
-        service: service.to_owned(),
+        service: if stored.has_action() { service.to_owned() } else { String::new() },
         action: stored_work(&stored.action),
         compensation: stored.compensation.as_ref().map(stored_work),
         after: stored.after.clone(),
         pivot: stored.is_pivot,
-        waits_for_person: stored.waits_for_person,
-        timeout_ms: Some(millis(stored.retry.timeout)),
-        backoff_ms: Some(millis(stored.retry.backoff)),
-        backoff_max_ms: Some(millis(stored.retry.backoff_max)),
-        deadline_ms: Some(millis(stored.retry.deadline)),
+        timeout_ms: limit(stored.retry.timeout),
+        backoff_ms: limit(stored.retry.backoff),
+        backoff_max_ms: limit(stored.retry.backoff_max),
+        // With a deadline, the plan would limit the approval of this step.
+        deadline_ms: wait
+            .deadline_ms
+            .or(limit(stored.retry.deadline))
+            .filter(|_| stored.wait != saga::Wait::Person),
+        ..wait
     }
 }
 
