@@ -79,7 +79,7 @@ class Service:
         return asynchronous if self.is_async else blocking
 
 
-def request(kind, number=1, age_ms=0, floor=1, refusal="final"):
+def request(kind, number=1, age_ms=0, floor=1, refusal="final", service_floor=""):
     """Returns the headers or the body that Synod sends."""
     if kind == "prepare":
         return {"transaction": f"t{number}", "work": [], "began-ms": NOW_MS - age_ms}
@@ -89,6 +89,7 @@ def request(kind, number=1, age_ms=0, floor=1, refusal="final"):
         "Idempotency-Key": f"c/s{number}/a/" + ("act" if kind == "action" else "compensate"),
         "Synod-Began-Ms": str(NOW_MS - age_ms),
         "Synod-Floor": str(floor),
+        "Synod-Service-Floor": service_floor,
         "Synod-Refusal": refusal,
     }
 
@@ -386,6 +387,20 @@ class Sqlite(unittest.TestCase):
         for kind, number in [("compensation", 3), ("commit", 2), ("abort", 3)]:
             self.assertEqual(await self.send(kind, [DEBIT], number=number, **old), 200)
         self.assertEqual([await self.send("action", [DEBIT], number=5), self.debits()], [200, 6])
+
+    @with_every_library
+    async def test_a_forgotten_saga_holds_back_only_its_own_service_in_a_shared_table(self):
+        await self.send("action", [DEBIT], number=1, age_ms=4 * DAY_MS, service_floor="7:1")
+        finished = {"number": 3, "age_ms": 2 * DAY_MS}
+        await self.send("action", [DEBIT], service_floor="8:3", **finished)
+        await self.send("action", [], number=4, service_floor="8:4")
+        self.assertEqual(await self.call("prune", 86_400), 1)
+
+        for service_floor in ("8:3", ""):
+            late = await self.send("action", [DEBIT], service_floor=service_floor, **finished)
+            self.assertEqual(late, "in doubt")
+        woken = await self.send("action", [DEBIT], number=2, age_ms=3 * DAY_MS, service_floor="7:1")
+        self.assertEqual([woken, self.debits()], [200, 3])
 
     def test_a_refusal_discards_the_objects_of_a_session(self):
         class Base(orm.DeclarativeBase):

@@ -12,6 +12,10 @@ commits that. No callback runs for a row with a pending state. If the callback n
 Pruning records the latest start time among the rows that it deletes, as the *horizon*. A request without a
 row runs only if it began after the horizon. Both times come from Synod, and every request for a row has the
 same one, so no clock can cause a second execution.
+
+Several registered services can share the tables. Each has its own floor, below which its sagas have ended,
+and so its own horizon. The column `cluster` names them as `CLUSTER/SERVICE`, which is also the `kind` of
+their horizon. The rows of requests without `Synod-Service-Floor` have only `CLUSTER`, and the horizon `saga`.
 """
 
 import contextlib
@@ -46,6 +50,8 @@ HORIZONS = """CREATE TABLE IF NOT EXISTS synod_barrier_horizons (
     kind TEXT PRIMARY KEY, began_ms BIGINT NOT NULL)"""
 FIRST_HORIZONS = """INSERT INTO synod_barrier_horizons VALUES ('saga', -1), ('transaction', -1)
     ON CONFLICT DO NOTHING"""
+ADVANCE_HORIZON = """INSERT INTO synod_barrier_horizons VALUES (?, ?) ON CONFLICT (kind)
+    DO UPDATE SET began_ms = excluded.began_ms WHERE synod_barrier_horizons.began_ms < excluded.began_ms"""
 
 SCHEMA = [TABLE, INDEX, HORIZONS, FIRST_HORIZONS]
 # PostgreSQL's `IF NOT EXISTS` fails if another worker is creating the same table, so the workers take turns.
@@ -88,7 +94,7 @@ class Subject(NamedTuple):
     cluster: str | None = None
     saga: int | None = None
     floor: int | None = None
-    """Number below which all sagas of the cluster have ended."""
+    """Number below which all sagas of the cluster or service have ended."""
 
 
 class Row(NamedTuple):
@@ -212,21 +218,24 @@ class AsyncBarrier:
         if not older_than >= 0:
             raise ValueError(f"The age {older_than} is invalid. Use a positive number of seconds.")
         cutoff_ms = now_ms() - round(older_than * 1000)
-        count = await self._prune("transaction", cutoff_ms, "state <> 'prepared'")
+        count = await self._prune("transaction", "transaction", cutoff_ms, "state <> 'prepared'")
 
         floors = "SELECT cluster, max(floor) FROM synod_barrier WHERE floor IS NOT NULL GROUP BY cluster"
-        for cluster, floor in await self._db.execute(floors):
-            count += await self._prune("saga", cutoff_ms, "cluster = ? AND saga < ?", cluster, floor)
+        for cluster, floor in await self._db.execute(f"{floors} ORDER BY cluster"):
+            scope = cluster if "/" in cluster else "saga"
+            count += await self._prune("saga", scope, cutoff_ms, "cluster = ? AND saga < ?", cluster, floor)
         return count
 
-    async def _prune(self, kind: str, cutoff_ms: int, has_ended: str, *parameters: object) -> int:
+    async def _prune(self, kind: str, scope: str, cutoff_ms: int, has_ended: str, *parameters: object) -> int:
         rows = f"FROM synod_barrier WHERE kind = ? AND began_ms <= ? AND pending IS NULL AND {has_ended}"
         query = f"SELECT count(*), max(began_ms) {rows}"
         [(count, horizon)] = await self._db.execute(query, kind, cutoff_ms, *parameters)
         if count:
             # In this order, it is also safe in autocommit mode.
-            advance = "UPDATE synod_barrier_horizons SET began_ms = ? WHERE kind = ? AND began_ms < ?"
-            await self._db.execute(advance, horizon, kind, horizon)
+            await self._db.execute(ADVANCE_HORIZON, scope, horizon)
+            # A snapshot may lack the horizon of a service. `_check_known` then notices this write.
+            touch = "UPDATE synod_barrier_horizons SET began_ms = began_ms WHERE kind = ?"
+            await self._db.execute(touch, kind)
             await self._db.execute(f"DELETE {rows}", kind, horizon, *parameters)
         return int(count)
 
@@ -260,13 +269,21 @@ class AsyncBarrier:
             # statement then fails.
             has_snapshot = "current_setting('transaction_isolation') <> 'read committed'"
             await self._db.execute(f"{query} AND {has_snapshot} FOR SHARE", subject.kind)
-        [(horizon,)] = await self._db.execute(query, subject.kind)
-        if (subject.began_ms or 0) > horizon:
+        if (subject.began_ms or 0) > await self._horizon(subject):
             return None
         return in_doubt(
             f"the barrier has pruned rows as old as {subject.name}, so it may have run before. "
             "Check the service's data and the clocks, then use `synod saga resolve` for a step"
         )
+
+    async def _horizon(self, subject: Subject) -> int:
+        query = "SELECT max(began_ms) FROM synod_barrier_horizons WHERE"
+        if subject.kind == "saga" and "/" not in (subject.cluster or ""):
+            # The request does not name its service, so it can be any.
+            [(horizon,)] = await self._db.execute(f"{query} kind <> 'transaction'")
+        else:
+            [(horizon,)] = await self._db.execute(f"{query} kind IN (?, ?)", subject.kind, subject.cluster)
+        return int(horizon)
 
     async def _advance(
         self, subject: Subject, row: Row, state: str, callback: Callable[[Any], object]
@@ -410,8 +427,10 @@ def step_of(headers: Headers, suffix: str) -> Subject:
         )
     step = Subject(key.removesuffix(suffix), "saga", number(header(headers, "synod-began-ms")))
     if parts := re.match(r"([^/]*)/s(\d+)/", key):
-        floor = number(header(headers, "synod-floor"))
-        return step._replace(cluster=parts[1], saga=int(parts[2]), floor=floor)
+        step = step._replace(saga=int(parts[2]))
+        if own := re.fullmatch(r"(\d+):(\d+)", header(headers, "synod-service-floor")):
+            return step._replace(cluster=f"{parts[1]}/{own[1]}", floor=int(own[2]))
+        return step._replace(cluster=parts[1], floor=number(header(headers, "synod-floor")))
     return step
 
 
