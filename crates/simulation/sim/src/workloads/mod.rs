@@ -62,6 +62,7 @@ fn workloads(script: &Script) -> Vec<Box<dyn Workload>> {
     workloads.extend(script.apis.iter().map(|api| workload(*api, script)));
     if script.apis.contains(&Api::Keyspaces) {
         workloads.push(Box::new(keyspaces::BoxOffice::new(script)));
+        workloads.push(Box::new(keyspaces::Bookings::new(script)));
     }
     if script.groups > 1 {
         workloads.push(Box::new(joining::Joining::new(script, clocks::declared_error(script))));

@@ -24,6 +24,20 @@ fn transactions_on_slow_links_abort_for_locks_without_a_violation() {
 }
 
 #[test]
+fn timers_and_approvals_survive_elections_and_restores() {
+    let text = "synod-script 1\nnodes 3\nfor 14s\napi keyspaces\ndrills 500ms\nat 4s crash leader\n\
+                at 6s recover\nat 7s crash leader\nat 10s recover";
+    let script: Script = text.parse().expect("it parses");
+    let situations = [
+        "saga waited across a change of leader",
+        "waiting saga was restored",
+        "approval arrived before its step waited",
+        "approval missed its deadline",
+    ];
+    reach(0..2, &situations, |seed| Script { seed, ..script.clone() });
+}
+
+#[test]
 fn a_run_depends_only_on_its_script() {
     let script: Script = "synod-script 1\nnodes 3\ngroups 2\nremote-cluster\nfor 2s\napi keyspaces ranges"
         .parse()

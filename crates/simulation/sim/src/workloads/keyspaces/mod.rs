@@ -5,17 +5,19 @@
 //! keys and pages at all four consistency levels. They read snapshots, read them again later, and write on
 //! condition that they are unchanged. They retry requests with the same idempotency key. Sagas also call a
 //! service with the habits of real ones ([`shop`]), and orders go to one with two-phase commit
-//! ([`box_office`]).
+//! ([`box_office`]). Other sagas wait for timers and approvals ([`bookings`]).
 //!
 //! [`invariants`] checks every read. After the load, all transactions and sagas must end, each with all of
 //! its changes or none.
 
+mod bookings;
 mod box_office;
 mod clients;
 mod invariants;
 mod requests;
 mod shop;
 
+pub(super) use bookings::Bookings;
 pub(super) use box_office::BoxOffice;
 pub(super) use clients::Transactions;
 
@@ -49,6 +51,12 @@ situations! {
         ORDER_DECLINED = "order declined by a service",
         OWN_RESERVATION = "prepare met the reservation of an earlier attempt",
         RESERVATION_INHERITED = "new leader found a reservation after a decline",
+        WAIT_ACROSS_ELECTION = "saga waited across a change of leader",
+        WAIT_RESTORED = "waiting saga was restored",
+        APPROVAL_EARLY = "approval arrived before its step waited",
+        APPROVAL_REPEATED = "approval was repeated",
+        APPROVAL_REFUSED = "approval was refused",
+        APPROVAL_MISSED = "approval missed its deadline",
     }
 }
 
