@@ -76,3 +76,14 @@ fn a_bank_on_one_group_is_strictly_serializable_under_faults() {
 fn a_bank_on_three_groups_is_strictly_serializable_under_faults() {
     unittest("test_faults.Bank.test_three_groups");
 }
+
+#[test]
+fn the_tests_of_the_ticket_shop_pass() {
+    require_python_with(&["httpcore2", "pytest"]);
+    let mut pytest = python();
+    // The package is not installed, so pytest does not find its plugin.
+    pytest.args(["-m", "pytest", "-p", "synod.testing.plugin", "-p", "no:cacheprovider"]);
+    pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").arg(package("../../examples/tickets"));
+    let output = pytest.output().expect("python3 runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
