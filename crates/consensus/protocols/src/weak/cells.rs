@@ -152,7 +152,9 @@ pub(super) fn delta(write: &Write, object: Option<&Cells>, own: Origin) -> Delta
     let cells = object.unwrap_or(&nothing);
     let bytes = |bytes: &Bytes| Value::Bytes { bytes: Bytes::copy_from_slice(bytes) };
     let (covers, value) = match write {
-        Write::Put { value, .. } => (cells.keys().copied().collect(), Some(bytes(value))),
+        Write::Put { value, .. } | Write::Backdated { value, .. } => {
+            (cells.keys().copied().collect(), Some(bytes(value)))
+        }
         Write::Delete { .. } => (cells.keys().copied().collect(), Some(Value::Tombstone)),
         Write::Replace { siblings, value, .. } => {
             // Only existing siblings, each once: a client must not declare other updates as seen.

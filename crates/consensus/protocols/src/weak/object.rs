@@ -23,7 +23,7 @@
 //!
 //! The same key can exist once for each kind. These objects are independent, so kinds cannot conflict.
 
-use super::clock::Stamp;
+use super::clock::{Stamp, WallTime};
 use super::dots::{CausalContext, Dot, Origin};
 use crate::wire::{DecodeError, Output, Reader, Wire};
 use alloc::string::{String, ToString};
@@ -131,6 +131,16 @@ pub enum Write {
         /// The new value.
         value: Bytes,
     },
+    /// Sets a register as if it had been written at an earlier time, so that all writes and deletions since
+    /// then win. All writes of its update must be of this kind, and have the same time.
+    Backdated {
+        /// The key.
+        key: Bytes,
+        /// The new value.
+        value: Bytes,
+        /// The time.
+        at: WallTime,
+    },
     /// Deletes a register.
     Delete {
         /// The key.
@@ -172,7 +182,9 @@ impl Write {
     /// Name of the object.
     pub fn name(&self) -> Name {
         let (kind, key) = match self {
-            Write::Put { key, .. } | Write::Delete { key } => (Kind::Register, key),
+            Write::Put { key, .. } | Write::Backdated { key, .. } | Write::Delete { key } => {
+                (Kind::Register, key)
+            }
             Write::Replace { key, .. } => (Kind::Siblings, key),
             Write::Add { key, .. } => (Kind::Counter, key),
             Write::Insert { key, .. } | Write::Remove { key, .. } => (Kind::Set, key),
@@ -183,7 +195,7 @@ impl Write {
     /// Size of key and value in bytes.
     pub fn len(&self) -> usize {
         match self {
-            Write::Put { key, value } => key.len() + value.len(),
+            Write::Put { key, value } | Write::Backdated { key, value, .. } => key.len() + value.len(),
             Write::Delete { key } | Write::Add { key, .. } => key.len(),
             Write::Replace { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len),
             Write::Insert { key, element } | Write::Remove { key, element } => key.len() + element.len(),

@@ -315,8 +315,17 @@ impl Replica {
         out: &mut Effects<P>,
     ) -> Result<Update, Refusal> {
         self.may_write(writes)?;
-        let deltas: Vec<_> =
-            writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
+        let backdated = self.backdated_stamp(now, writes);
+        // An update must not replace a cell with a higher timestamp, or replicas could disagree on the winner.
+        let is_newest = |write: &&Write| {
+            let cells = backdated.and_then(|_| self.store.object(&write.name()));
+            cells.is_none_or(|cells| cells.iter().all(|(_, cell)| Some(cell.stamp) < backdated))
+        };
+        let delta = |write: &Write| delta(write, self.store.object(&write.name()), self.origin);
+        let deltas: Vec<_> = writes.iter().filter(is_newest).map(delta).collect();
+        if deltas.is_empty() {
+            return Err(Refusal::Empty);
+        }
         let bytes_max = self.quota_bytes();
         let bytes = self.store.memory_bytes_after(&deltas);
         let grows = bytes > self.store.memory_bytes();
@@ -326,7 +335,16 @@ impl Replica {
         if grows && bytes > self.config.limits.room_bytes {
             return Err(Refusal::NoRoom);
         }
-        Ok(self.update(now, deltas, after, out))
+        Ok(match backdated {
+            Some(stamp) => self.update_at(stamp, deltas, after, out),
+            None => self.update(now, deltas, after, out),
+        })
+    }
+
+    /// Returns the timestamp of writes that are [backdated](Write::Backdated).
+    fn backdated_stamp(&self, now: Time, writes: &[Write]) -> Option<Stamp> {
+        let [Write::Backdated { at, .. }, ..] = writes else { return None };
+        Some(Stamp { wall: self.wall(now).min(*at), logical: 0, origin: self.origin })
     }
 
     /// Creates the next update, applies it and records it. The caller checks [`Replica::may_update`].
@@ -337,8 +355,18 @@ impl Replica {
         after: CausalContext,
         out: &mut Effects<P>,
     ) -> Update {
-        let dot = Dot { origin: self.origin, count: self.seen.up_to(self.origin) + 1 };
         let stamp = self.clock.tick(self.wall(now));
+        self.update_at(stamp, deltas, after, out)
+    }
+
+    fn update_at<P: WeakReplica>(
+        &mut self,
+        stamp: Stamp,
+        deltas: Vec<Delta>,
+        after: CausalContext,
+        out: &mut Effects<P>,
+    ) -> Update {
+        let dot = Dot { origin: self.origin, count: self.seen.up_to(self.origin) + 1 };
         let update = Update { dot, stamp, after, deltas };
         self.show(update.clone(), out);
         update

@@ -5,7 +5,7 @@
 //! | command | effect |
 //! |---|---|
 //! | `start causal 3`, `start eventual 3` | starts members; clocks may differ by 10 s, a request waits for 2 s |
-//! | `alice: put x 1 put y 2 at n1` | a write in a session; also `delete x`, `add c 5`, `insert s a`, `remove s a`, `replace r v` (replaces the siblings that the session has read) |
+//! | `alice: put x 1 put y 2 at n1` | a write in a session; also `delete x`, `backdate x 1 5ms` (with that time since the start), `add c 5`, `insert s a`, `remove s a`, `replace r v` (replaces the siblings that the session has read) |
 //! | `alice: read x at n1`, `alice: read counter c at n1` | a read in a session; also of a `set`, of `siblings`, or of several: `read x read y` |
 //! | `alice: tries x at n1` | a read without the session's token |
 //! | `token alice altered`, `… elsewhere`, `… another` | the token is altered, of another cluster, or of another keyspace |
@@ -297,6 +297,10 @@ fn writes(mut words: &[&str], siblings: &[super::subject::Dot]) -> Result<Vec<Wr
     loop {
         let (write, rest) = match words {
             ["put", key, value, rest @ ..] => (Write::Put { key: bytes(key), value: bytes(value) }, rest),
+            ["backdate", key, value, time, rest @ ..] => {
+                let at = WallTime(TODAY.0 + duration(time)?.as_nanos() as u64);
+                (Write::Backdated { key: bytes(key), value: bytes(value), at }, rest)
+            }
             ["delete", key, rest @ ..] => (Write::Delete { key: bytes(key) }, rest),
             ["add", key, units, rest @ ..] => {
                 let units = units.parse().map_err(|_| format!("`{units}` is not a number"))?;
