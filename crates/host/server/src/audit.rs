@@ -2,16 +2,18 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use synod_protocols::commit::one_line;
-use synod_service::member::{self, AuditResult};
+use synod_service::member::{self, AuditResult, Deleted};
 
 /// Target of audit events. Their fields are `client`, `action`, `target`, and if present `user` and `error`.
+/// A deletion also has `keys` and `began`.
 pub const AUDIT_TARGET: &str = "audit";
 /// Period of the limits on audit messages.
 pub(crate) const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of audit messages in a period, for each [`AuditKind`]. Further ones are only counted.
-const AUDITS_MAX: [(u64, &str); 3] = [(5_000, "successful"), (100, "failed"), (100, "refused")];
+const AUDITS_MAX: [(u64, &str); 4] =
+    [(5_000, "successful"), (100, "failed"), (100, "refused"), (5_000, "deleting")];
 /// Action of the message that counts omitted ones.
 const OMITTED: &str = "Omitted";
 
@@ -21,8 +23,9 @@ thread_local! {
 }
 
 /// Writes an entry of the member to the audit log.
-pub(crate) fn report(member::Audit { address, user, route, target, result }: member::Audit) {
+pub(crate) fn report(member::Audit { address, user, route, target, result, deleted }: member::Audit) {
     let (kind, error) = match result {
+        AuditResult::Done if deleted.is_some() => (AuditKind::Deletion, None),
         AuditResult::Done => (AuditKind::Done, None),
         AuditResult::Failed(error) => (AuditKind::Failed, Some(error)),
         AuditResult::Refused(error) => (AuditKind::Refused, Some(error)),
@@ -34,6 +37,7 @@ pub(crate) fn report(member::Audit { address, user, route, target, result }: mem
         action: route.strip_prefix('/').and_then(|path| path.rsplit('/').next()).unwrap_or(route),
         target: one_line(&target),
         error: error.as_deref().map(one_line),
+        deleted,
     };
     audit.report(kind);
 }
@@ -46,7 +50,7 @@ pub(crate) async fn renew_budget() {
     }
 }
 
-/// A request that has ended, and that was administrative or lacked a permission.
+/// A request that has ended, and that was administrative, deleted a range or lacked a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Audit {
     /// Address of the client.
@@ -61,6 +65,8 @@ pub(crate) struct Audit {
     pub(crate) target: String,
     /// Error that the client received. `None` if the change is complete.
     pub(crate) error: Option<String>,
+    /// Size and time of a deletion.
+    pub(crate) deleted: Option<Deleted>,
 }
 
 impl Audit {
@@ -77,14 +83,16 @@ impl Audit {
     }
 
     fn emit(&self) {
-        let Audit { client, user, action, target, error } = self;
-        tracing::info!(target: AUDIT_TARGET, client, user, action, target, error, "{self}");
+        let Audit { client, user, action, target, error, deleted } = self;
+        let keys = deleted.map(|deleted| deleted.keys);
+        let began = deleted.map(began);
+        tracing::info!(target: AUDIT_TARGET, client, user, action, target, error, keys, began, "{self}");
     }
 }
 
 impl fmt::Display for Audit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Audit { client, user, action, target, error } = self;
+        let Audit { client, user, action, target, error, deleted } = self;
         if *action == OMITTED {
             return write!(f, "the audit log omits {target}");
         }
@@ -96,8 +104,18 @@ impl fmt::Display for Audit {
         if !target.is_empty() {
             write!(f, " ({target})")?;
         }
-        write!(f, ": {}", error.as_deref().unwrap_or("done"))
+        match (error, *deleted) {
+            (None, Some(deleted)) => {
+                write!(f, ": deleted {} keys, beginning at {}", deleted.keys, began(deleted))
+            }
+            _ => write!(f, ": {}", error.as_deref().unwrap_or("done")),
+        }
     }
+}
+
+/// Returns the beginning of a deletion in UTC, as in RFC 3339.
+fn began(deleted: Deleted) -> String {
+    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + deleted.began).to_string()
 }
 
 /// Result of an audited request. Each has its own limit, so that refused clients cannot hide a change.
@@ -106,11 +124,12 @@ pub(crate) enum AuditKind {
     Done,
     Failed,
     Refused,
+    Deletion,
 }
 
 /// Number of audit messages of each kind in the current period.
 #[derive(Debug, Default)]
-struct AuditBudget([Cell<u64>; 3]);
+struct AuditBudget([Cell<u64>; 4]);
 
 impl AuditBudget {
     /// Counts a message. Returns true if it may be written.
@@ -134,6 +153,7 @@ impl AuditBudget {
                 action: OMITTED,
                 target: format!("{} {kind} requests", count - max),
                 error: Some(format!("more than {max} in {AUDIT_PERIOD:?}")),
+                deleted: None,
             })
     }
 }

@@ -21,8 +21,8 @@ mod weak_files;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
-    DataDirectory, Founders, Remains, Restored, RestoredEtcd, SnapshotInfo, prepare_as_etcd, recover,
-    recover_without, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
+    DataDirectory, Founders, Remains, Restored, RestoredEtcd, SnapshotContents, SnapshotInfo,
+    prepare_as_etcd, recover, recover_without, restore_etcd_snapshot, restore_snapshot, verify_snapshot,
 };
 pub use config::{
     About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,
@@ -48,4 +48,5 @@ pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, Omitted, RevisionBump};
 pub use synod_service::member::etcd::VERSION as ETCD_VERSION;
 pub use synod_service::member::groups::GroupSecret;
+pub use synod_service::undo;
 pub use verify::verify_directory;

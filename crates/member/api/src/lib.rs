@@ -28,6 +28,7 @@ pub mod sagas;
 pub mod store;
 mod text;
 pub mod transactions;
+pub mod undo;
 pub mod units;
 pub mod zookeeper;
 

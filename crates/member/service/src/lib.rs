@@ -10,6 +10,7 @@
 //! | keyspaces, transactions and sagas | `40` | `K` |
 //! | locks, and commands that depend on a sequencer | `80`, `81` | `L` |
 //! | [alarms] | `41` | `A` |
+//! | [undo] | `43` | `U` |
 //! | Consul's keys, sessions and catalog | `70` | `C` |
 //! | ZooKeeper's tree and sessions | `60` | `Z` |
 //! | none: the replica's metadata | | `#` |
@@ -22,6 +23,7 @@ mod models;
 mod registration;
 #[cfg(test)]
 mod tests;
+pub mod undo;
 
 pub use machine::{ModelMachine, Snapshot, is_own};
 pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response};

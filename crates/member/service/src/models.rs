@@ -3,6 +3,7 @@
 use crate::alarms::Alarms;
 use crate::machine::ModelMachine;
 use crate::registration::data_models;
+use crate::undo::{self, Undo};
 use std::collections::BTreeSet;
 use synod_auth::Auth;
 use synod_consul::Consul;
@@ -33,6 +34,8 @@ data_models! {
         zookeeper: ZooKeeper(Tree),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
+        /// The progress of `synod undo`, whose steps write to the other models.
+        undo: Undo(Undo) => undo::apply,
     }
 }
 

@@ -3,11 +3,14 @@
 use std::ops::RangeInclusive;
 
 /// Defines a struct of data models that is itself a data model, and the enums `Query`, `Answer` and
-/// `Response` with one variant for each. An item of the list is `field: Variant(Type)`.
+/// `Response` with one variant for each. An item of the list is `field: Variant(Type)`. If
+/// `=> function` follows, that applies the model's commands, and gets all models.
 macro_rules! data_models {
     (
         $(#[$doc:meta])*
-        $vis:vis struct $name:ident { $($(#[$model_doc:meta])* $field:ident: $variant:ident($model:ty),)* }
+        $vis:vis struct $name:ident {
+            $($(#[$model_doc:meta])* $field:ident: $variant:ident($model:ty) $(=> $apply:path)?,)*
+        }
     ) => {
         $(#[$doc])*
         #[derive(Debug)]
@@ -109,6 +112,7 @@ macro_rules! data_models {
                         };
                     })*
                     $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                        $(return $apply(self, context, command).map(Response::$variant);)?
                         return DataModel::apply(&mut self.$field, context, command).map(Response::$variant);
                     })*
                     Ok(Response::Unknown)
@@ -139,7 +143,12 @@ macro_rules! data_models {
                 }
 
                 fn digest(&self, view: &View) -> Digest {
-                    chain_digests(vec![$(DataModel::digest(&self.$field, view)),*])
+                    // Members of cluster version 3 must get the same digest, and lack the model of undo.
+                    // Only the running checksum covers it.
+                    let is_compared = |prefixes: RangeInclusive<u8>| !prefixes.contains(&$crate::undo::PREFIX);
+                    let digests =
+                        [$(is_compared(<$model>::PREFIXES).then(|| DataModel::digest(&self.$field, view))),*];
+                    chain_digests(digests.into_iter().flatten().collect())
                 }
 
                 fn is_sweeping(&self) -> bool {

@@ -495,6 +495,8 @@ pub enum Item {
     Session(Box<Indexed<Session>>),
     /// Records of the catalog.
     Row(Box<Row>),
+    /// Number of the keys in a deleted tree. It is for the audit log, and clients do not get it.
+    Deleted(u64),
 }
 
 impl From<Row> for Item {
@@ -514,6 +516,7 @@ impl Item {
         match self {
             Item::Entry(entry) => size_of::<Entry>() + entry.key.len() + entry.value.len(),
             Item::Session(_) => size_of::<Session>(),
+            Item::Deleted(_) => 0,
             Item::Row(row) => size_of::<Row>() * (1 + row.checks.len()) + row.tags_bytes(),
         }
     }

@@ -83,11 +83,13 @@ impl Draft<'_> {
                 return old.map_or(Ok(()), |old| self.delete(key, &old)).map(|()| Vec::new());
             }
             Verb::DeleteTree => {
-                for (key, old) in self.list(&keyed(ENTRY, key))? {
+                let tree = self.list(&keyed(ENTRY, key))?;
+                let deleted = Item::Deleted(tree.len() as u64);
+                for (key, old) in tree {
                     self.charge(0, footprint::of_key(&key))?;
                     self.delete(&key, &old)?;
                 }
-                return Ok(Vec::new());
+                return Ok(vec![deleted]);
             }
         };
         Ok(vec![self.item(key.clone(), &record, false)?])

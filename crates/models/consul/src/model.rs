@@ -11,7 +11,8 @@ use crate::layout::{self, Counts, HEADER, Header, Usage};
 use crate::listing::{ListReader, Listing};
 use crate::mark_cache::MarkCache;
 use crate::records::{
-    Check, Index, Indexed, MEMBER_SERVICE, Node, Probe, SESSION_LEASES, Service, Session, Status,
+    Behavior, Check, Entry, Index, Indexed, MEMBER_SERVICE, Node, Probe, SESSION_LEASES, Service, Session,
+    SessionId, Status,
 };
 use bytes::Bytes;
 use std::mem;
@@ -171,6 +172,38 @@ impl Consul {
         } else {
             Ok(None)
         }
+    }
+
+    /// Returns a key with its value.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn entry(&self, key: &Bytes) -> Result<Option<Entry>, ModelError> {
+        let item = split(self.draft().key(key, true))?.unwrap_or_default().pop();
+        Ok(if let Some(Item::Entry(entry)) = item { Some(entry) } else { None })
+    }
+
+    /// Returns up to `max` keys with their values, which have a prefix and follow the key `after`.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn entries_after(&self, prefix: &[u8], after: &[u8], max: usize) -> Result<Vec<Entry>, ModelError> {
+        let from = layout::keyed(layout::ENTRY, &[after, &[0]].concat());
+        let mut keys = Vec::new();
+        self.table.scan_from(&layout::keyed(layout::ENTRY, prefix), &from, &mut |key, _| {
+            keys.push(key.slice(1..));
+            if keys.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        keys.iter().filter_map(|key| self.entry(key).transpose()).collect()
+    }
+
+    /// Returns the behaviour of a session, if there is one and it has not ended.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn behavior(&self, session: Option<SessionId>) -> Result<Option<Behavior>, ModelError> {
+        let Some(id) = session else { return Ok(None) };
+        Ok(required(self.draft().session(id))?.map(|session| session.behavior))
     }
 
     /// Returns a check.

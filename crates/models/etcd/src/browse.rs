@@ -152,10 +152,8 @@ impl<M: OrderedMap> Store<M> {
         self.scan_part(range, &mut Work::new(PART_ENTRIES), &mut |entry, record| {
             let lease = entry.slice(1..).try_get_i64().unwrap_or_default();
             let key = key_of_attached(entry);
-            // Go's clients write a sign.
-            let sign = if lease < 0 { "-" } else { "" };
             if record.is_some()
-                && key.ends_with(format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes())
+                && is_lock_key(&key, lease)
                 && let Some((version, _)) = self.current(&current_key(&key))?
             {
                 found.push(version.to_key_value(key, Bytes::new()));
@@ -163,6 +161,34 @@ impl<M: OrderedMap> Store<M> {
             Ok(entry.len())
         })
     }
+
+    /// Returns the first `max` keys of a range with their values. Unlike [`Store::range`], it does not count
+    /// the rest.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn first_pairs(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        max: usize,
+    ) -> Result<Vec<KeyValue>, Error<M::Error>> {
+        let (from, to) = Span::new(key, range_end).in_current();
+        let mut pairs = Vec::new();
+        self.scan(&from, &to, &mut |key, record| {
+            let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
+            pairs.push(self.key_value(user_key(key), &version)?);
+            Ok(if pairs.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(pairs)
+    }
+}
+
+/// True if a key with this lease is a place in the queue of a lock or an election.
+pub fn is_lock_key(key: &[u8], lease: i64) -> bool {
+    // Go's clients write a sign.
+    let sign = if lease < 0 { "-" } else { "" };
+    key.ends_with(format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes())
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::budget::KEY_VALUE_OVERHEAD_BYTES;
 use crate::layout::{
-    Damage, Record, Span, Stamp, Version, current_key, first_change_key, split_version_key, stamp_of_change,
-    unescape_version_prefix, user_key, version_key,
+    Damage, Record, Span, Stamp, Version, current_key, first_change_key, is_mark, split_version_key,
+    stamp_of_change, unescape_version_prefix, user_key, version_key,
 };
 use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
@@ -127,6 +127,9 @@ impl<M: OrderedMap> Store<M> {
             }
             None => {
                 self.scan(&first_change_key(read.from), &first_change_key(now + 1), &mut |entry, key| {
+                    if is_mark(entry) {
+                        return Ok(ControlFlow::Continue(()));
+                    }
                     visit(stamp_of_change(entry).map_err(corrupt(INDEX))?, key)
                 })?
             }

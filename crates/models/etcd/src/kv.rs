@@ -111,7 +111,9 @@ impl DataModel for Store<SharedMap> {
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Outcome, ModelError> {
         self.omits_results = !context.is_answered;
         self.cluster_version = context.version;
+        let before = self.revision();
         let result = self.apply_entry(command);
+        self.maybe_mark(context, before);
         self.omits_results = false;
         settle(result)
     }

@@ -36,6 +36,9 @@ const TOMBSTONE: u8 = 0;
 const LIVE: u8 = 1;
 const LIVE_LARGE: u8 = 2;
 const META_FORMAT: u8 = 2;
+const META_FORMAT_WITH_TIME: u8 = 3;
+/// Last byte of the key of a mark. It follows all sub-revisions.
+const MARK: u8 = 0xff;
 
 /// Stored data that cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +143,16 @@ pub(crate) fn change_key(stamp: Stamp) -> Bytes {
 /// Returns the lowest map key in the index for a revision. A negative one counts as 0.
 pub(crate) fn first_change_key(revision: i64) -> Bytes {
     change_key(Stamp { main: revision.max(0), sub: 0 })
+}
+
+/// Returns the map key for the [time](crate::times) of a revision. It directly precedes the first change.
+pub(crate) fn mark_key(revision: i64) -> Bytes {
+    prefixed(CHANGES, &[&(revision - 1).to_be_bytes(), &[MARK]])
+}
+
+/// True if a map key of the index is that of a mark, and not of a change.
+pub(crate) fn is_mark(entry: &[u8]) -> bool {
+    entry.get(1 + size_of::<i64>()..) == Some(&[MARK])
 }
 
 /// Extracts the stamp from a map key of the index.
@@ -368,6 +381,8 @@ pub(crate) struct Meta {
     /// -1 before the first compaction, as in etcd.
     pub(crate) compacted: i64,
     pub(crate) key_count: u64,
+    /// Time of the last revision in milliseconds since 1970, or 0 if that is unknown.
+    pub(crate) time_ms: u64,
     pub(crate) sweep: Option<Sweep>,
 }
 
@@ -384,13 +399,16 @@ impl Meta {
     pub(crate) const KEY: &'static [u8] = &[META];
 
     /// An empty store. As in etcd, the first revision is 1, and the first write creates revision 2.
-    pub(crate) const NEW: Self = Self { revision: 1, compacted: -1, key_count: 0, sweep: None };
+    pub(crate) const NEW: Self = Self { revision: 1, compacted: -1, key_count: 0, time_ms: 0, sweep: None };
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut head = Head::new(META_FORMAT);
+        let mut head = Head::new(if self.time_ms == 0 { META_FORMAT } else { META_FORMAT_WITH_TIME });
         head.varint(self.revision as u64);
         head.varint((self.compacted + 1) as u64);
         head.varint(self.key_count);
+        if self.time_ms != 0 {
+            head.varint(self.time_ms);
+        }
         let Some(sweep) = &self.sweep else { return head.followed_by(&[]) };
         head.varint(sweep.target as u64);
         head.followed_by(&sweep.cursor)
@@ -398,14 +416,16 @@ impl Meta {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, Damage> {
         let mut rest = &bytes[..];
-        match rest.split_off_first() {
-            Some(&META_FORMAT) => {}
+        let has_time = match rest.split_off_first() {
+            Some(&META_FORMAT) => false,
+            Some(&META_FORMAT_WITH_TIME) => true,
             Some(_) => return Err(Damage("a format that this version of Synod does not know")),
             None => return Err(Damage("no format")),
-        }
+        };
         let revision = take_revision(&mut rest)?;
         let compacted = take_revision(&mut rest)? - 1;
         let key_count = take_varint(&mut rest)?;
+        let time_ms = if has_time { take_varint(&mut rest)? } else { 0 };
         let sweep = match rest {
             [] => None,
             _ => {
@@ -413,7 +433,7 @@ impl Meta {
                 Some(Sweep { target, cursor: bytes.slice(bytes.len() - rest.len()..) })
             }
         };
-        Ok(Self { revision, compacted, key_count, sweep })
+        Ok(Self { revision, compacted, key_count, time_ms, sweep })
     }
 }
 
@@ -540,6 +560,7 @@ mod tests {
         let key = version_key(b"k\0", Stamp { main: 300, sub: 1 });
         assert_eq!(key, b"vk\0\xff\0\x01\xff\xff\xff\xff\xff\xff\xfe\xd3\xff\xff\xff\xfe"[..]);
         let meta = Meta {
+            time_ms: 0,
             revision: 300,
             compacted: -1,
             key_count: 2,

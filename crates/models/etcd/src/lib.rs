@@ -43,11 +43,12 @@
 //! | `v` escaped-key `00 01` ¬revision:8 ¬sub:4 | a record: the key's value from that change on; newest first |
 //! | `w` revision:8 sub:4 | the large value that this change wrote. A sub-revision of 0 is omitted |
 //! | `x` revision:8 sub:4 | the key that this change wrote or deleted. A sub-revision of 0 is omitted |
+//! | `x` revision:8 `ff` | a mark: the times of the next revision and of this one, in milliseconds |
 //! | `l` … | the [leases](synod_replica::leases) |
 //! | `a` lease:8 key | `01`: the key is attached to the lease |
 //! | `u` | settings of users and roles, as a protobuf message |
 //! | `u` `u` name, `u` `r` name | a user, a role, as protobuf messages |
-//! | `m` | format `02`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry |
+//! | `m` | format `02`, revision, compacted revision + 1, number of keys, and, during a sweep, its target revision and the last processed entry. Format `03` has the time of the last mark after the number of keys |
 //!
 //! A *record* is the byte `01`, then created, modified, sub-revision, version, lease, and the value up to the
 //! end. A *tombstone* is the byte `00` alone: the key was deleted. A *sub-revision* numbers the changes
@@ -95,13 +96,14 @@ mod range;
 mod refusal;
 pub mod service;
 mod store;
+mod times;
 mod totals;
 mod txn;
 mod validate;
 mod values;
 mod watch;
 
-pub use browse::{Listing, Size};
+pub use browse::{Listing, Size, is_lock_key};
 pub use budget::{CommandLimits, KEY_VALUE_OVERHEAD_BYTES, MESSAGE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use entry::{

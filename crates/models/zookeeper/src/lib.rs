@@ -23,4 +23,4 @@ pub use acl::{Caller, digest_id};
 pub use command::{Applied, Attachment, Command, ImportError, ImportProgress, ImportStep, Node, Written};
 pub use limits::{Limit, Limits};
 pub use path::is_within;
-pub use tree::{CONTAINER_DELAY, LostHistory, PREFIX, SessionInfo, Tree};
+pub use tree::{CONTAINER_DELAY, LostHistory, PREFIX, SavedNode, SessionInfo, Tree};

@@ -128,8 +128,12 @@ impl Logger {
     fn audit_line(&self, audit: &Fields) -> String {
         let [client, user, action, target, error] =
             ["client", "user", "action", "target", "error"].map(|name| audit.get(name));
-        let line = json!({"time": now(), "member": self.member, "client": client,
+        let mut line = json!({"time": now(), "member": self.member, "client": client,
             "user": user, "action": action, "target": target, "result": error.unwrap_or("ok")});
+        if let Some(keys) = audit.get("keys") {
+            line["keys"] = json!(keys.parse::<u64>().ok());
+            line["began"] = json!(audit.get("began"));
+        }
         one_line(&line.to_string())
     }
 }

@@ -13,6 +13,7 @@
 mod adoption;
 mod bolt;
 mod bolt_writer;
+mod contents;
 mod draft;
 mod etcd;
 mod etcd_wal;
@@ -28,6 +29,7 @@ mod weak_logs;
 mod write;
 
 pub(crate) use bolt_writer::first_bytes;
+pub use contents::SnapshotContents;
 pub(crate) use etcd::HASH_BYTES;
 pub(crate) use etcd::is_etcd_database;
 pub use etcd::{RestoredEtcd, restore_etcd_snapshot};

@@ -235,7 +235,7 @@ options! {
             log_format: LogFormat = LogFormat::Text, see("how-to/monitoring.md#server-log");
             /// Lowest severity in the log: `error`, `warn` or `info`.
             log_level: Level = Level::INFO;
-            /// File to which administrative and refused requests are appended, or `-` for standard output.
+            /// File for administrative and refused requests and deleted ranges, or `-` for standard output.
             audit_log: Option<String> = None, value_name("FILE");
             /// Allow `POST /fault` to cut and delay this member's links, and to damage its files. Never use
             /// it in production.

@@ -11,8 +11,8 @@
 use super::activity::Trace;
 use super::logins::{Identification, Refresh};
 use super::{
-    Audit, AuditResult, Call, CatchUp, Check, Context, Needs, Notice, Output, Policy, Rejection, Response,
-    groups,
+    Audit, AuditResult, Call, CatchUp, Check, Context, Deleted, Needs, Notice, Output, Policy, Rejection,
+    Response, groups,
 };
 use std::mem;
 use std::task::{Poll, ready};
@@ -279,12 +279,13 @@ fn identify(cx: &mut Context<'_>, identification: &mut Identification) -> Poll<R
     progress
 }
 
-/// Reports a call that was administrative or lacked a permission. A cancelled one has no `result`.
+/// Reports a call that was administrative, deleted a range or lacked a permission. A cancelled one has no
+/// `result`.
 fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Response, Rejection>>) {
     let result = match (cx.task.audit.take(), result) {
         (Some(refused @ AuditResult::Refused(_)), _) => refused,
         (_, Some(Err(Rejection::Access(error)))) => AuditResult::Refused(error.to_string()),
-        _ if !policy.is_audited || cx.task.is_reported_elsewhere => return,
+        _ if !policy.is_audited || cx.task.is_reported_elsewhere || cx.task.deleted_keys == Some(0) => return,
         (_, Some(Err(rejection))) => AuditResult::Failed(rejection.to_string()),
         (result, Some(Ok(_))) => result.unwrap_or(AuditResult::Done),
         (_, None) => {
@@ -292,7 +293,12 @@ fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Res
         }
     };
     let entry = audit_entry(cx, policy.route.name, cx.login(), cx.caller().proof.as_ref(), result);
-    cx.notify(Notice::Audit(Audit { target: policy.target.clone(), ..entry }));
+    let deleted = cx
+        .task
+        .deleted_keys
+        .filter(|_| policy.is_audited)
+        .map(|keys| Deleted::new(cx, keys, cx.task.record.arrived));
+    cx.notify(Notice::Audit(Audit { target: policy.target.clone(), deleted, ..entry }));
 }
 
 /// Returns an entry about this call's client, without a target.
@@ -310,5 +316,5 @@ pub(super) fn audit_entry(
     {
         *error += &format!(" (login as {name})");
     }
-    Audit { address: cx.caller().address, user, route, target: String::new(), result }
+    Audit { address: cx.caller().address, user, route, target: String::new(), deleted: None, result }
 }

@@ -326,7 +326,7 @@ pub enum Notice {
     Fatal(String),
 }
 
-/// A request that was administrative, or that lacked a permission.
+/// A request that was administrative, that deleted a range or a tree, or that lacked a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
     /// Address of the client.
@@ -339,6 +339,17 @@ pub struct Audit {
     pub target: String,
     /// Result of the request.
     pub result: AuditResult,
+    /// Size and time of a deletion.
+    pub deleted: Option<Deleted>,
+}
+
+/// The deletion of a range or a tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deleted {
+    /// Number of keys or nodes.
+    pub keys: u64,
+    /// Time since 1970 just before the first request, by this member's clock.
+    pub began: Duration,
 }
 
 /// Result of an audited request.

@@ -14,6 +14,7 @@ pub mod activity;
 mod admission;
 pub mod consul;
 mod context;
+mod deletions;
 pub mod etcd;
 pub mod groups;
 pub mod health;
@@ -39,8 +40,8 @@ pub mod weak;
 pub mod zookeeper;
 
 pub use interface::{
-    Audit, AuditResult, Caller, Config, ConnectionId, Effect, Environment, Input, Message, Notice, Outbox,
-    Output, Request, Response, TaskId,
+    Audit, AuditResult, Caller, Config, ConnectionId, Deleted, Effect, Environment, Input, Message, Notice,
+    Outbox, Output, Request, Response, TaskId,
 };
 pub use limit::Limit;
 pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
@@ -80,6 +81,7 @@ pub struct Member {
 pub struct Services {
     logins: Logins,
     watches: watches::Watches,
+    deletions: deletions::Deletions,
     /// etcd's API.
     pub etcd: etcd::Etcd,
     /// ZooKeeper's API.
@@ -154,6 +156,7 @@ impl Member {
             weak: weak::Weak::new(&config),
             health: health::Health::start(&config, &mut tasks),
             activity: activity::Activity::default(),
+            deletions: deletions::Deletions::start(&mut tasks),
         };
         members::publish(&config, &mut tasks);
         upgrade::start(&config, &mut tasks);

@@ -86,6 +86,10 @@ pub(super) fn zookeeper(command: &synod_zookeeper::Command) -> ToReplica<synod_z
     propose(command.to_log(), selector!(Applied { response: Response::ZooKeeper(applied), .. } => applied))
 }
 
+pub(super) fn undo(step: &crate::undo::Step) -> ToReplica<Option<u64>> {
+    propose(step.to_log(), selector!(Applied { response: Response::Undo(written), .. } => written))
+}
+
 /// Passes on a request of ZooKeeper's service.
 pub(super) fn zookeeper_service(request: ReplicaRequest) -> ToReplica<Reply> {
     match request {

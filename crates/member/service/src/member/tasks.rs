@@ -138,6 +138,8 @@ pub(super) struct TaskState {
     pub needs_admission: bool,
     pub denial: Denial,
     pub audit: Option<AuditResult>,
+    /// Number of keys that the call has deleted, for the audit log. With 0, it gets no record.
+    pub deleted_keys: Option<u64>,
     /// True if another call audits and counts the request, because it is forwarded or sent again.
     pub is_reported_elsewhere: bool,
     pub is_cancelled: bool,

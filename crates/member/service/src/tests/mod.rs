@@ -31,6 +31,7 @@ mod saga_waits;
 mod sagas;
 mod sessions;
 mod space;
+mod undo;
 mod versions;
 mod watches;
 mod weak_files;

@@ -23,6 +23,7 @@ pub enum Readable {
 impl Readable {
     pub(super) fn includes(&self, item: &Item) -> bool {
         match (self, item) {
+            (_, Item::Deleted(_)) => false,
             (Readable::All, _) => true,
             // Only a folder has no index.
             (Readable::Granted(reads), Item::Entry(folder)) if folder.create_index == Index(0) => {

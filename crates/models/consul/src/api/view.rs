@@ -156,6 +156,7 @@ impl View {
         match item {
             Item::Entry(entry) => ("KV", documents::entry(entry)),
             Item::Session(session) => ("Session", documents::session(session)),
+            Item::Deleted(keys) => ("Deleted", Value::from(*keys)),
             Item::Row(row) => match (row.checks.first(), &row.service) {
                 (Some(check), _) => ("Check", documents::check(row, check)),
                 (None, Some(service)) => ("Service", documents::service(service, &self.datacenter)),

@@ -1,17 +1,26 @@
 //! Subjects of calls, for the audit log. They omit passwords and the digests of tokens.
 
 use super::request::{Body, HostCall, MembersCall};
-use crate::Command;
 use crate::proto::authpb::Scope;
 use crate::proto::etcdserverpb::auth_change::Change;
+use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::response_op::Response as OpResponse;
+use crate::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, TxnResponse};
+use crate::{Command, Response};
 use bytes::Bytes;
 
 /// Maximum length of a key in an audit message, in bytes. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 100;
+/// Maximum number of a transaction's ranges in an audit message. Further ones are omitted.
+const RANGES_MAX: usize = 4;
 
 pub(super) fn target(body: &Body) -> String {
     match body {
         Body::Command(Command::Compact(compaction)) => format!("revision {}", compaction.revision),
+        Body::Command(command) => {
+            let ranges = deleted_ranges(command).into_iter().take(RANGES_MAX);
+            Vec::from_iter(ranges.map(|range| keys(&range.key, &range.range_end))).join(", ")
+        }
         Body::ChangeUsers(change) => of_users(change),
         Body::Host(call) => match &**call {
             HostCall::Members(call) => of_members(call),
@@ -25,6 +34,44 @@ pub(super) fn target(body: &Body) -> String {
         },
         _ => String::new(),
     }
+}
+
+/// Returns the ranges that a command may delete, without single keys.
+pub(super) fn deleted_ranges(command: &Command) -> Vec<&DeleteRangeRequest> {
+    match command {
+        Command::DeleteRange(range) if !range.range_end.is_empty() => vec![range],
+        Command::Txn(txn) => deleted_in(txn),
+        _ => Vec::new(),
+    }
+}
+
+fn deleted_in(txn: &TxnRequest) -> Vec<&DeleteRangeRequest> {
+    let ranges = txn.success.iter().chain(&txn.failure).flat_map(|op| match &op.request {
+        Some(Request::RequestDeleteRange(range)) if !range.range_end.is_empty() => vec![range],
+        Some(Request::RequestTxn(nested)) => deleted_in(nested),
+        _ => Vec::new(),
+    });
+    ranges.collect()
+}
+
+impl Response {
+    /// Returns the number of deleted keys, for a deletion or a transaction.
+    pub fn deleted_keys(&self) -> Option<u64> {
+        match self {
+            Response::DeleteRange(deletion) => Some(deletion.deleted.unsigned_abs()),
+            Response::Txn(txn) => Some(deleted_by(txn)),
+            _ => None,
+        }
+    }
+}
+
+fn deleted_by(txn: &TxnResponse) -> u64 {
+    let counts = txn.responses.iter().map(|op| match &op.response {
+        Some(OpResponse::ResponseDeleteRange(deletion)) => deletion.deleted.unsigned_abs(),
+        Some(OpResponse::ResponseTxn(nested)) => deleted_by(nested),
+        _ => 0,
+    });
+    counts.sum()
 }
 
 fn of_members(call: &MembersCall) -> String {

@@ -197,7 +197,12 @@ impl Body {
         access == Access::Admin || access == Access::AdminOrOwn && changes_alarm
     }
 
-    /// Describes its subject for the audit log, without secrets. Empty for operations on keys.
+    /// True if it may delete a range of keys, which the audit log records.
+    pub fn deletes_range(&self) -> bool {
+        matches!(self, Body::Command(command) if !audit::deleted_ranges(command).is_empty())
+    }
+
+    /// Describes its subject for the audit log, without secrets. Empty for other operations on keys.
     pub fn audit_target(&self) -> String {
         audit::target(self)
     }

@@ -16,7 +16,7 @@ use synod_replica::model::SharedMap;
 
 use super::{Watcher, WatcherId, Watchers};
 use crate::history::event_bytes;
-use crate::layout::{Stamp, change_key, first_change_key, stamp_of_change};
+use crate::layout::{Stamp, change_key, mark_key, stamp_of_change};
 use crate::parts::Work;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::Event;
@@ -102,7 +102,7 @@ impl LargeRevision {
     fn read_part(&mut self, view: &Store<View>, mut work: Work) -> Result<(), Error<MapError>> {
         let sub = self.next.take().expect("a pass ends with its last change");
         let from = change_key(Stamp { main: self.revision, sub });
-        view.scan(&from, &first_change_key(self.revision + 1), &mut |entry, key| {
+        view.scan(&from, &mark_key(self.revision + 1), &mut |entry, key| {
             let stamp = stamp_of_change(entry).map_err(corrupt(INDEX))?;
             if work.is_spent() {
                 self.next = Some(stamp.sub);

@@ -23,6 +23,7 @@ use std::time::Duration;
 use synod_protocols::commit::{Changes, Item, KeyOp, Refusal};
 use synod_protocols::saga::SagaId;
 use synod_protocols::{Wire, wire_format};
+use synod_replica::WallTime;
 use synod_replica::model::ModelError;
 
 const CLOCK_KEY: &[u8] = b"n";
@@ -148,6 +149,11 @@ impl Keyspaces {
     /// True if the state at this version can be read.
     pub fn has_version(&self, version: Version) -> bool {
         (self.clock.horizon..=self.clock.now).contains(&version)
+    }
+
+    /// Returns the earliest time whose state can still be read, or 0 if no version has expired.
+    pub fn history_start(&self) -> WallTime {
+        WallTime(if self.clock.horizon == Version(0) { 0 } else { self.clock.horizon.0 / 1_000 + 1 })
     }
 
     /// Continues at `version`, and refuses all earlier ones. A lost history may have used them differently.

@@ -103,6 +103,15 @@ pub enum Output {
     },
     /// Calls [`serve`](super::Service::serve) when it is this connection's turn.
     Runnable(ConnectionId),
+    /// Tells the audit log that a request has deleted nodes.
+    Deleted {
+        /// The request's connection.
+        connection: ConnectionId,
+        /// Paths of the nodes.
+        paths: Vec<String>,
+        /// Time of the request's arrival.
+        arrived: Time,
+    },
     /// Counts and logs a refusal. It precedes the reply, or the end of the connection.
     Refused(Limit),
     /// Passes a request to the replica. The host then calls [`on_reply`](super::Service::on_reply).

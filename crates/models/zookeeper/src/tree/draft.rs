@@ -23,7 +23,7 @@ const BLANK: &[u8] = &[0; INLINE_BYTES_MAX];
 pub(super) struct Draft<'a> {
     tree: &'a Tree,
     context: &'a Context,
-    zxid: Zxid,
+    pub(super) zxid: Zxid,
     edits: Edits,
     /// Size of the ephemeral nodes that were created, in bytes.
     ephemeral_bytes: u64,
@@ -226,7 +226,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Checks the limit for this kind of node.
-    fn reserve(&mut self, kind: Kind, path: &str, limits: Limits) -> Result<(), Limit> {
+    pub(super) fn reserve(&mut self, kind: Kind, path: &str, limits: Limits) -> Result<(), Limit> {
         let (fits, limit) = match kind {
             Kind::Persistent => return Ok(()),
             Kind::Ephemeral { owner } => {
@@ -256,14 +256,14 @@ impl<'a> Draft<'a> {
         Ok(node)
     }
 
-    fn notify(&mut self, kind: EventKind, path: &str, acl: &StoredAcl) {
+    pub(super) fn notify(&mut self, kind: EventKind, path: &str, acl: &StoredAcl) {
         if self.tree.changes.is_some() {
             let event = Event { kind, path: path.to_owned() };
             self.edits.changes.push(Change { zxid: self.zxid, event, acl: Some(acl.clone()) });
         }
     }
 
-    fn time(&self) -> i64 {
+    pub(super) fn time(&self) -> i64 {
         self.context.time.0.cast_signed()
     }
 }
@@ -293,6 +293,6 @@ fn check_version(current: i64, expected: i32) -> Result<(), ErrorCode> {
 }
 
 /// Skips [`ANY_VERSION`] after an overflow, because a client could not compare with it.
-fn next_version(current: i64) -> i64 {
+pub(super) fn next_version(current: i64) -> i64 {
     current + if (current + 1) as i32 == ANY_VERSION { 2 } else { 1 }
 }

@@ -16,6 +16,7 @@ mod layout;
 mod lookups;
 mod lost_history;
 mod reads;
+mod saved;
 mod sessions;
 mod store;
 
@@ -27,6 +28,7 @@ pub use layout::{CONTAINER_DELAY, PREFIX};
 pub(crate) use lookups::Lookups;
 pub use lost_history::LostHistory;
 pub(crate) use reads::LIST_PART_BYTES;
+pub use saved::SavedNode;
 pub use sessions::SessionInfo;
 
 use crate::command::{Applied, Command, TAG, Written};

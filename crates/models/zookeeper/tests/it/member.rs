@@ -147,7 +147,7 @@ impl Member {
                 Output::Close { connection, why } => _ = self.closed.insert(connection, why),
                 Output::Submit { token, request } => self.submitted.push_back((token, request)),
                 Output::Refused(limit) => self.refused.push(limit),
-                Output::Verify { .. } | Output::Runnable(_) => {}
+                Output::Verify { .. } | Output::Runnable(_) | Output::Deleted { .. } => {}
             }
         }
     }

@@ -9,10 +9,12 @@ use crate::member::{self, AuditResult, Call, CatchUp, Context, Policy, Rejection
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Route};
 use synod_consul::api::Write;
-use synod_consul::{Author, Command, Item, Op, Query, Refusal, SessionId};
+use synod_consul::{Author, Command, Item, Op, Query, Refusal, SessionId, Verb};
 
 /// Maximum number of attempts at a command while users or roles change. The client gets that refusal then.
 const ATTEMPTS_MAX: usize = 3;
+/// Maximum number of a transaction's trees in an audit record. Further ones are omitted.
+const AUDITED_TREES_MAX: usize = 4;
 
 pub(super) struct WriteCall {
     route: Route,
@@ -77,6 +79,16 @@ impl WriteCall {
         }
     }
 
+    /// Describes the first trees that the command deletes, for the audit log.
+    fn deleted_trees(&self) -> Vec<String> {
+        let Command::Txn { ops } = &self.write.command else { return Vec::new() };
+        let trees = ops.iter().filter_map(|op| match op {
+            Op::Key { key, verb: Verb::DeleteTree } => Some(format!("prefix {}", key.escape_ascii())),
+            _ => None,
+        });
+        trees.take(AUDITED_TREES_MAX).collect()
+    }
+
     /// Tells the member's own agent if the command may have changed its checks.
     fn maybe_wake_agent(&self, cx: &mut Context<'_>) {
         if let Some(job) = cx.services.consul.agent
@@ -91,8 +103,13 @@ impl WriteCall {
     fn finish(
         &mut self,
         cx: &mut Context<'_>,
-        result: synod_consul::Response,
+        mut result: synod_consul::Response,
     ) -> Poll<Result<member::Response, Rejection>> {
+        if let Ok(items) = &mut result {
+            let trees = items.extract_if(.., |item| matches!(item, Item::Deleted(_)));
+            let sizes = trees.map(|item| if let Item::Deleted(keys) = item { keys } else { 0 });
+            cx.task.deleted_keys = sizes.reduce(u64::saturating_add);
+        }
         match &result {
             Err(Refusal::UsersChanged) if self.attempts < ATTEMPTS_MAX => {
                 self.stage = Stage::Admitted;
@@ -108,11 +125,14 @@ impl WriteCall {
 
 impl Call for WriteCall {
     fn policy(&self, _: &Context<'_>) -> Policy {
+        let trees = self.deleted_trees();
+        let policy = Policy::write(self.route);
         Policy {
             catch_up: CatchUp::TryBeforeDenial,
             growth: self.write.command.growth(),
-            target: self.target.clone(),
-            ..Policy::write(self.route)
+            is_audited: policy.is_audited || !trees.is_empty(),
+            target: if trees.is_empty() { self.target.clone() } else { trees.join(", ") },
+            ..policy
         }
     }
 

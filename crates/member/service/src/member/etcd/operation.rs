@@ -116,7 +116,7 @@ impl Call for Operation {
             needs: if body.is_monitoring() { policy.needs.min(Needs::Process) } else { policy.needs },
             check: if body.is_read() { Check::Continuously } else { Check::Once },
             catch_up: self.catch_up(),
-            is_audited: body.is_administrative(self.rpc.route.access),
+            is_audited: body.is_administrative(self.rpc.route.access) || body.deletes_range(),
             target: body.audit_target(),
             ..policy
         }
@@ -235,7 +235,7 @@ impl Operation {
                     }
                     let message = mem::take(message);
                     self.stage = self.decode(&cx.config.etcd, message);
-                    if self.body.is_administrative(self.rpc.route.access) {
+                    if self.body.is_administrative(self.rpc.route.access) || self.body.deletes_range() {
                         return cx.readmit();
                     }
                     continue;
@@ -281,6 +281,7 @@ impl Operation {
                         recheck(cx, self.users)?;
                     }
                     let response = outcome?;
+                    cx.task.deleted_keys = response.deleted_keys();
                     let message = with_service(cx, |service| service.applied(response));
                     let Some(reads) = self.past_reads.take() else { break message };
                     Stage::ReadingPast(PastRead::new(reads, message))

@@ -4,7 +4,7 @@ use super::logins::{Logins, ROUTE};
 use super::{LARGE_BYTES, Mailbox, Response, Violation, execute, frame_weight};
 use crate::member::reads::Reader;
 use crate::member::sharing::STREAM_PART_BYTES;
-use crate::member::{self, Call, Check, Context, Message, Notice, Policy, Rejection};
+use crate::member::{self, Call, Check, Context, Message, Notice, Policy, Rejection, deletions};
 use bytes::Bytes;
 use core::net::{Ipv4Addr, SocketAddr};
 use std::collections::VecDeque;
@@ -226,6 +226,11 @@ impl Connection {
                     }
                 }
                 Some(Output::Verify { login, .. }) => self.logins.verify(cx, id, login),
+                Some(Output::Deleted { paths, arrived, .. }) => {
+                    let keys = &Vec::from_iter(paths.iter().map(String::as_bytes));
+                    let part = deletions::Part { route: "ZooKeeper delete", keyspace: None, keys, arrived };
+                    deletions::add(cx, self.logins.user(), part);
+                }
                 Some(Output::Close { why, .. }) => return Poll::Ready(why),
                 Some(other) => unreachable!("the job executes it: {other:?}"),
                 None => return Poll::Pending,

@@ -77,6 +77,11 @@ impl Logins {
         cx.services.zookeeper.service.on_proved(id, &proof.user, confirmation);
     }
 
+    /// Returns the latest login that names a user, for the audit log.
+    pub(super) fn user(&self) -> &Login {
+        self.verified.iter().rfind(|login| login.name().is_some()).unwrap_or(&Login::Anonymous)
+    }
+
     pub(super) fn is_verifying(&self) -> bool {
         self.is_verifying
     }

@@ -205,6 +205,7 @@ fn execute(cx: &mut Context<'_>, output: Output) {
         }
         Output::Send { connection, .. }
         | Output::Close { connection, .. }
+        | Output::Deleted { connection, .. }
         | Output::Verify { connection, .. } => deliver(cx, connection, output),
         Output::Runnable(connection) => {
             if let Some(task) = cx.services.zookeeper.mailboxes.get(&connection).and_then(|it| it.task) {

@@ -5,10 +5,10 @@
 
 use super::{Connection, MALFORMED, QUEUED_MAX, Queued, State};
 use crate::command::{Command, Written};
-use crate::protocol::{Request, Zxid, opcode};
+use crate::protocol::{Request, Response, Zxid, opcode};
 use crate::service::interface::Purpose;
 use crate::service::reads::with_watch;
-use crate::service::{ReplicaRequest, Turn};
+use crate::service::{Output, ReplicaRequest, Turn};
 use crate::tree::Failure;
 use synod_replica::Versions;
 use synod_replica::model::ModelError;
@@ -73,6 +73,12 @@ impl Connection {
         let head = &self.queue[0];
         if opcode::is_write(head.opcode) {
             turn.stats.writes += 1;
+            if result.as_ref().is_ok_and(has_deleted)
+                && let Ok((_, request)) = Request::decode(head.frame.clone())
+            {
+                let paths = deleted_paths(request);
+                turn.out.push(Output::Deleted { connection: self.id, paths, arrived: head.arrived });
+            }
         } else if let Ok((_, request)) = Request::decode(head.frame.clone()) {
             result = self.counted(with_watch(self.id, &request, result.map_err(Failure::Refused), turn))?;
         }
@@ -101,5 +107,21 @@ impl Connection {
             }
         }
         count
+    }
+}
+
+/// True if a write with this response may have deleted nodes. That avoids decoding other requests again.
+fn has_deleted(response: &Response) -> bool {
+    match response {
+        Response::Multi(results) => results.contains(&Ok(Response::Empty)),
+        other => *other == Response::Empty,
+    }
+}
+
+fn deleted_paths(request: Request) -> Vec<String> {
+    match request {
+        Request::Delete { path, .. } => vec![path],
+        Request::Multi(requests) => requests.into_iter().flat_map(deleted_paths).collect(),
+        _ => Vec::new(),
     }
 }

@@ -14,6 +14,7 @@ mod recovery;
 mod sagas;
 mod store;
 mod transactions;
+mod undo;
 mod upgrade;
 mod zookeeper;
 
@@ -59,6 +60,7 @@ pub(super) static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         groups::routes,
         recovery::routes,
         store::routes,
+        undo::routes,
         upgrade::routes,
         logout::routes,
         zookeeper::routes,

@@ -16,7 +16,7 @@ use super::keyspaces::{self, KEYSPACE};
 use super::prelude::*;
 use crate::member::http::permissions::Keys;
 use crate::member::http::{HostCall, KeyOperation, KeyRequest, Request};
-use crate::member::{self, Effect};
+use crate::member::{self, Effect, deletions};
 use bytes::Bytes;
 use synod_api::header;
 use synod_api::keyspaces::{self as api, Batch, Consistency, KeyChanges, KeyPage, KeyRead, Write, Written};
@@ -149,7 +149,23 @@ routes!(
     fn batch(cx: &mut Context<'_, '_>, body: &Batch) -> Handled<Written> {
         let target = Target::of(cx)?;
         let writes = write::of_batch(cx, &body.writes)?;
-        apply(cx, target, writes)
+        if writes.iter().any(|write| write.change != Change::Put(None)) {
+            return apply(cx, target, writes);
+        }
+
+        // That is how clients delete a prefix.
+        let keys = Vec::from_iter(writes.iter().map(|write| write.key.clone()));
+        apply(cx, target, writes)?.map(move |cx, written| {
+            let login = cx.login().clone();
+            let part = deletions::Part {
+                route: cx.request.route.name,
+                keyspace: Some(&cx.segment(&KEYSPACE)),
+                keys: &Vec::from_iter(keys.iter().map(|key| &key[..])),
+                arrived: cx.task.record.arrived,
+            };
+            deletions::add(cx, &login, part);
+            Ok(written)
+        })
     }
 
     /// List keys

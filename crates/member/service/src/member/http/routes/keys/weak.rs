@@ -121,13 +121,13 @@ pub(in super::super) fn holds_keys(cx: &Context<'_, '_>, space: &Keyspace) -> Re
 }
 
 /// Returns the objects, for a read without a session.
-fn store<'a>(cx: &'a Context<'_, '_>, space: &Keyspace) -> Result<&'a Store, WeakError> {
+pub(in super::super) fn store<'a>(cx: &'a Context<'_, '_>, space: &Keyspace) -> Result<&'a Store, WeakError> {
     let replica = cx.services.weak.host().replica(space.id).ok_or(WeakError::NotHere)?.state();
     replica.may_read().map_err(WeakError::Refused)?;
     Ok(replica.store())
 }
 
-fn ask(
+pub(in super::super) fn ask(
     cx: &mut Context<'_, '_>,
     space: &Keyspace,
     request: WeakRequest,
