@@ -7,8 +7,8 @@ mod reference;
 
 use crate::{
     agent, auth, cert, delete, etcd, get, group, health, import, keyspace, lock, manual, member, move_leader,
-    participant, put, range, recover, role, saga, serve, snapshot, space, status, top, txn, upgrade, user,
-    verify, watch,
+    participant, put, range, recover, role, saga, serve, snapshot, space, status, top, txn, undo, upgrade,
+    user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -18,7 +18,7 @@ use std::fmt::Write;
 const GROUPS: &[(&str, &[&str])] = &[
     #[cfg(feature = "tools")]
     ("Try and learn", &["demo", "lab", "flp"]),
-    ("Keys and coordination", &["put", "get", "delete", "watch", "lock", "keyspace"]),
+    ("Keys and coordination", &["put", "get", "delete", "undo", "watch", "lock", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
@@ -100,6 +100,9 @@ pub enum Command {
     /// Delete a key, or all keys with a prefix
     #[command(after_help = delete::EXAMPLE)]
     Delete(delete::Delete),
+    /// Bring back deleted keys or nodes, and keep all later writes
+    #[command(after_help = undo::EXAMPLE)]
+    Undo(undo::Undo),
     /// Watch a key, or all keys with a prefix, for changes
     #[command(after_help = watch::EXAMPLE)]
     Watch(watch::Watch),

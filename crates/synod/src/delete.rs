@@ -1,18 +1,20 @@
 //! `synod delete`: deletes a key, or all keys with a prefix.
 
-use crate::common::api::print_json;
+use crate::common::api::{self, print_json};
 use crate::common::arguments::Cluster;
 use crate::common::delete::{DELETE, in_batches};
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
+use crate::common::question::{can_ask, confirm};
 use crate::common::runtime::block_on;
 use crate::keys::{Fencing, InKeyspace, Kind, api_name, etcd_range};
 use crate::out;
 use clap::Args;
+use futures_util::{StreamExt, TryStreamExt};
 use serde_json::json;
 use std::num::NonZeroU32;
 use synod_api::keyspaces::Write;
-use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
+use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -21,7 +23,14 @@ Examples:
   synod keyspace create feed --consistency causal
   synod delete post --keyspace feed --session me
   # Free the space that many keys of etcd's clients take
-  synod delete --etcd --prefix events/ --batch 20000";
+  synod delete --etcd --prefix events/ --batch 20000
+
+`synod undo` brings back keys that were deleted by mistake.";
+
+/// Number of keys above which the command asks on a terminal.
+const UNASKED_KEYS_MAX: usize = 100;
+/// Maximum number of a keyspace's keys that are counted for the question, because that reads their values.
+const COUNTED_KEYS_MAX: usize = 1_000;
 
 /// Options of `synod delete`.
 #[derive(Args, Debug)]
@@ -36,6 +45,9 @@ pub struct Delete {
     /// atomic, so keys that are written concurrently may remain
     #[arg(long, requires_all = ["prefix", "etcd"], value_name = "KEYS")]
     pub batch: Option<NonZeroU32>,
+    /// Do not ask on a terminal before deleting more than 100 keys
+    #[arg(long, requires = "prefix")]
+    pub yes: bool,
     #[command(flatten)]
     pub place: InKeyspace,
     #[command(flatten)]
@@ -46,6 +58,9 @@ pub struct Delete {
 
 pub fn run(options: &Delete) -> Done {
     let Delete { key, place, fencing, cluster, .. } = options;
+    if options.prefix && !options.yes && can_ask() {
+        maybe_ask(options)?;
+    }
     let deleted = match (place.etcd, options.prefix) {
         (true, _) => delete_from_etcd(options)?.unsigned_abs(),
         (false, true) => {
@@ -59,6 +74,34 @@ pub fn run(options: &Delete) -> Done {
         false => println!("Deleted {deleted} {}.", if deleted == 1 { "key" } else { "keys" }),
     }
     Ok(())
+}
+
+/// Asks before many keys are deleted, or if they cannot be counted.
+fn maybe_ask(options: &Delete) -> Done {
+    let Delete { key, place, .. } = options;
+    let amount = match count(options) {
+        Ok(..=UNASKED_KEYS_MAX) => return Ok(()),
+        Ok(count) if count > COUNTED_KEYS_MAX && !place.etcd => format!("more than {COUNTED_KEYS_MAX}"),
+        Ok(count) => count.to_string(),
+        // The user may only have the permission to write.
+        Err(Failure::No(_)) => "all".to_owned(),
+        Err(failure) => return Err(failure),
+    };
+    let place =
+        if place.etcd { "etcd's store".to_owned() } else { format!("the keyspace {}", place.keyspace) };
+    confirm(&format!("Delete {amount} keys with the prefix {key:?} from {place}?"))
+}
+
+fn count(Delete { key, place, cluster, .. }: &Delete) -> Result<usize, Failure> {
+    if place.etcd {
+        let (key, range_end) = etcd_range(key, true);
+        let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+        let response: RangeResponse = grpc::call_from(cluster, "/etcdserverpb.KV/Range", &request)?;
+        return Ok(response.count.unsigned_abs() as usize);
+    }
+    place.in_session(&api::client(cluster)?, async |keyspace| {
+        keyspace.scan(key).take(COUNTED_KEYS_MAX + 1).try_fold(0, async |count, _| Ok(count + 1)).await
+    })
 }
 
 fn delete(options: &Delete) -> Done {

@@ -49,6 +49,7 @@ mod status;
 mod tools;
 mod top;
 mod txn;
+mod undo;
 mod upgrade;
 mod user;
 mod verify;
@@ -93,6 +94,7 @@ fn execute(command: Command) -> ExitCode {
         Command::Put(options) => put::run(&options),
         Command::Get(options) => get::run(&options),
         Command::Delete(options) => delete::run(&options),
+        Command::Undo(options) => undo::run(&options),
         Command::Watch(options) => watch::run(&options),
         Command::Lock(command) => lock::run(&command),
         Command::Keyspace(command) => keyspace::run(&command),

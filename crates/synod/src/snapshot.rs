@@ -150,7 +150,7 @@ fn scratch() -> Result<(TempDir, PathBuf), Failure> {
 }
 
 /// Calls `read` with a snapshot file, which is a temporary one for standard input.
-fn with_file<T>(file: &Path, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
+pub fn with_file<T>(file: &Path, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
     if file != Path::new(STREAM) {
         return read(file);
     }
@@ -201,7 +201,7 @@ fn list(SnapshotList { directory, json }: &SnapshotList) -> Done {
     Ok(())
 }
 
-fn failure(error: Error) -> Failure {
+pub fn failure(error: Error) -> Failure {
     let text = error.to_string();
     match error {
         Error::Snapshot { .. } => Failure::No(text),

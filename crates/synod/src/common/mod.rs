@@ -12,6 +12,7 @@ pub mod grpc;
 pub mod http;
 pub mod kubernetes;
 pub mod progress;
+pub mod question;
 pub mod running_demos;
 pub mod runtime;
 pub mod state_folder;

@@ -40,6 +40,7 @@ const SPECIAL: &[(&str, How)] = &[
     // Other commands add members that never start.
     ("synod verify", With("", &[0, 3])),
     ("synod import zookeeper", Not("needs ZooKeeper; zookeeper_tools runs it")),
+    ("synod undo", Not("needs deleted keys; undo.rs runs it")),
     ("synod recover", Not("needs a stopped member; members.rs runs it")),
     ("synod snapshot restore --from-etcd", Not("needs a snapshot of etcd; members.rs runs it")),
     ("synod member replace", Not("stops a member of the shared cluster; members.rs runs it")),

@@ -35,6 +35,7 @@ mod test_command;
 mod tls;
 mod tutorials;
 mod txn;
+mod undo;
 mod users;
 mod zookeeper;
 mod zookeeper_tools;
