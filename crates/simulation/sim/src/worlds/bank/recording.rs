@@ -20,9 +20,10 @@ pub struct RecordingScenario {
     pub protocol: Protocol,
     /// True if the target account does not exist, so that bank 2 refuses.
     pub is_refused: bool,
-    /// Faults, in any order: `crash`, `restart` and `isolate` of one machine, and `heal`. Others are ignored.
-    /// The banks are `n1` and `n2`, and `leader` is the coordinator that received the transfer. So the same
-    /// faults fit every protocol. Times count from the start of the recording.
+    /// Faults, in any order: `crash`, `restart` and `isolate` of one machine, `heal`, and `lose` and `delay`
+    /// of one message. Others are ignored. The banks are `n1` and `n2`, and `leader` is the coordinator that
+    /// received the transfer, so the same faults of machines fit every protocol. Times count from the start
+    /// of the recording.
     pub faults: Vec<Timed>,
     /// Length of the recording.
     pub until: Duration,
@@ -67,9 +68,9 @@ pub struct Recording {
 pub struct RecordingEvent {
     /// Time of the event.
     pub t: u64,
-    /// Kind: `send`, `lost`, `crash`, `start`, `cut`, `heal`, `decided` or `applied`.
+    /// Kind: `send`, `lost`, `crash`, `start`, `cut`, `heal`, `lose`, `delay`, `decided` or `applied`.
     pub kind: &'static str,
-    /// Machine that acts or is affected; `network` for `heal`.
+    /// Machine that acts or is affected; `network` for `heal`, `lose` and `delay`.
     pub who: String,
     /// Receiver of a message.
     pub to: Option<String>,
@@ -77,6 +78,8 @@ pub struct RecordingEvent {
     pub what: Option<String>,
     /// Expected time of arrival of a message, if no crash or cut prevents it.
     pub at: Option<u64>,
+    /// Number of the message, by which a fault names it.
+    pub message: Option<u64>,
 }
 
 /// Visible state from a given time on.
@@ -140,6 +143,9 @@ pub fn record(what: &RecordingScenario) -> Recording {
         event.kind == "send" && (is_bank(&event.who) || event.to.as_deref().is_some_and(is_bank))
     };
     let count = messages.events.iter().filter(from_or_to_bank).count() as u64;
+    for delay in injected.iter().filter(|event| event.kind == "delay") {
+        messages.postpone(delay);
+    }
     let mut events: Vec<RecordingEvent> =
         injected.into_iter().chain(messages.events).chain(decisions).collect();
     events.sort_by_key(|event| event.t);
@@ -159,11 +165,23 @@ pub fn record(what: &RecordingScenario) -> Recording {
 /// `None` if nothing has changed.
 fn inject(world: &mut Banks<'_>, asked: Option<NodeId>, fault: &Action, now: Time) -> Option<RecordingEvent> {
     let scenario = world.scenario;
+    let of_network = |kind| RecordingEvent::plain(since(now), kind, "network".to_owned());
     let target = match fault {
         Action::Crash(target) | Action::Restart(target) | Action::Isolate(target) => *target,
         Action::HealAll => {
             world.as_machines().act(fault);
-            return Some(RecordingEvent::plain(since(now), "heal", "network".to_owned()));
+            return Some(of_network("heal"));
+        }
+        Action::Lose(message) => {
+            let run = &mut world.hosts_mut().run;
+            run.network.lose(run.now, *message, &mut run.queue)?;
+            run.lost(*message, "lost by the script");
+            return Some(RecordingEvent { message: Some(*message), ..of_network("lose") });
+        }
+        Action::Delay(message, span) => {
+            let arrives = world.hosts_mut().run.network.delay(*message, span.0)?;
+            let at = Some(since(Time(arrives)));
+            return Some(RecordingEvent { message: Some(*message), at, ..of_network("delay") });
         }
         _ => return None,
     };
@@ -194,6 +212,16 @@ struct MessageRecorder {
     sent: LiteMap<u64, (String, String, &'static str)>,
 }
 
+impl MessageRecorder {
+    /// Gives a delayed message its new time of arrival.
+    fn postpone(&mut self, delay: &RecordingEvent) {
+        let is_meant = |event: &&mut RecordingEvent| event.kind == "send" && event.message == delay.message;
+        if let Some(send) = self.events.iter_mut().find(is_meant) {
+            send.at = delay.at;
+        }
+    }
+}
+
 impl Sink for MessageRecorder {
     fn wants_events(&self) -> bool {
         true
@@ -206,7 +234,7 @@ impl Sink for MessageRecorder {
                 let at = at.unwrap_or(t + LATENCY.as_nanos() as u64);
                 let message = (name(from), name(to), *what);
                 if t >= PRELUDE.0 {
-                    self.events.push(RecordingEvent::message(since(Time(t)), "send", &message, Some(at)));
+                    self.events.push(RecordingEvent::message(since(Time(t)), "send", *m, &message, Some(at)));
                 }
                 self.sent.insert(*m, message);
                 lost.map(|_| (*m, at))
@@ -217,19 +245,20 @@ impl Sink for MessageRecorder {
         if let Some((m, at)) = lost.filter(|(_, at)| *at >= PRELUDE.0)
             && let Some(message) = self.sent.remove(&m)
         {
-            self.events.push(RecordingEvent::message(since(Time(at)), "lost", &message, None));
+            self.events.push(RecordingEvent::message(since(Time(at)), "lost", m, &message, None));
         }
     }
 }
 
 impl RecordingEvent {
     fn plain(t: u64, kind: &'static str, who: String) -> RecordingEvent {
-        RecordingEvent { t, kind, who, to: None, what: None, at: None }
+        RecordingEvent { t, kind, who, to: None, what: None, at: None, message: None }
     }
 
     fn message(
         t: u64,
         kind: &'static str,
+        number: u64,
         (from, to, name): &(String, String, &'static str),
         at: Option<u64>,
     ) -> RecordingEvent {
@@ -237,6 +266,7 @@ impl RecordingEvent {
             to: Some(to.clone()),
             what: Some((*name).into()),
             at: at.map(|at| since(Time(at))),
+            message: Some(number),
             ..RecordingEvent::plain(t, kind, from.clone())
         }
     }
