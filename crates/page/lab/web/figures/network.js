@@ -210,6 +210,12 @@ export function logs({ columns: least, clients = {} }) {
       const home = { x: left - before + CLIENT_WIDTH / 2, y: at.y + 8 };
       const note = role === 'crashed' ? role : `${role} in term ${term}${isCutOff ? ', cut off' : ''}`;
       const sent = arrived(state).filter((message) => message.from === id);
+      // Without a lane, there is room only for the latest one, below the log.
+      const traces = hasLane
+        ? logTraces(sent, { x: lane + (size.isNarrow ? 2 : LANE_WIDTH), y: at.y }, size.isNarrow)
+        : sent
+            .slice(-1)
+            .map((one) => traceLabel(one, { x: lane - 2, y: at.y + 30 }, `${one.text} → ${one.to}`, 'end'));
       const cells = log
         .filter(({ index }) => index >= first)
         .map((one) => cell({ x: columnOf(one.index), y: at.y }, width - 4, one));
@@ -219,13 +225,7 @@ export function logs({ columns: least, clients = {} }) {
         disc(at, { id, r: LOG_RADIUS, role }),
         label(beside(at, -LOG_RADIUS, 30), note, 'small start', isCutOff ? 'violation' : role),
         s('g', {}, ...cells),
-        s(
-          'g',
-          {},
-          ...(hasLane
-            ? logTraces(sent, { x: lane + (size.isNarrow ? 2 : LANE_WIDTH), y: at.y }, size.isNarrow)
-            : []),
-        ),
+        s('g', {}, ...traces),
         isCutOff && crack(beside(at, -LOG_RADIUS, 42), { x: left + columns * width, y: at.y + 42 }),
         !!clients[id] && person(beside(home, 0, -28), clients[id]),
         !!clients[id] && request(state, id, { home, door: at, name: clients[id], words: BALANCES, tripMs }),
