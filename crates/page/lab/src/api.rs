@@ -72,7 +72,9 @@ impl Api {
             ("GET", "/api/cap") => Ok(Answer::json(&partitioned())),
             ("GET", "/api/events") => self.events(query),
             ("GET", "/api/excerpts") => Ok(Answer::json(&EXCERPTS)),
-            ("GET", "/api/lamport") => Ok(Answer::json(&timestamps::lamport())),
+            ("POST", "/api/lamport") => {
+                parsed::<Vec<_>>(body, "schedule").and_then(|steps| made(timestamps::lamport(&steps)))
+            }
             ("POST", "/api/commit-wait") => {
                 parsed(body, "clocks").map(|clocks| Answer::json(&timestamps::commit_wait(clocks)))
             }

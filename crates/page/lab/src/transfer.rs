@@ -14,7 +14,8 @@ use synod_sim::script::{Action, Member, Target, Timed};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TransferParameters {
-    /// Injected faults: `crash`, `start`, `cut` or `heal`, on `c` (the coordinator), `b1` or `b2`.
+    /// Injected faults: `crash`, `start`, `cut` or `heal`, on `c` (the coordinator), `b1` or `b2`; and `lose`
+    /// or `delay`, on a message such as `m17`.
     faults: Vec<AskedFault>,
     /// True if the account does not exist at bank 2.
     #[serde(default)]
@@ -32,16 +33,37 @@ struct AskedFault {
     at: u64,
     kind: String,
     whom: String,
+    /// The only protocol that gets the fault, because each one numbers its own messages; all if missing.
+    protocol: Option<String>,
 }
+
+/// Time by which `delay` holds a message back.
+const DELAY: Span = Span(500_000_000);
 
 impl AskedFault {
     fn parse(&self) -> Result<Timed, String> {
+        let action = match self.kind.as_str() {
+            "lose" => Action::Lose(self.message()?),
+            "delay" => Action::Delay(self.message()?, DELAY),
+            _ => self.on_machine()?,
+        };
+        Ok(Timed { at: Span(self.at), action })
+    }
+
+    fn message(&self) -> Result<u64, String> {
+        let number = self.whom.strip_prefix('m').and_then(|digits| digits.parse().ok());
+        number.ok_or_else(|| format!("unknown message `{}`: use its number, as in m17", self.whom))
+    }
+
+    fn on_machine(&self) -> Result<Action, String> {
         let action: fn(Target) -> Action = match self.kind.as_str() {
             "crash" => Action::Crash,
             "start" => Action::Restart,
             "cut" => Action::Isolate,
             "heal" => |_| Action::HealAll,
-            other => return Err(format!("unknown fault `{other}`: use crash, start, cut or heal")),
+            other => {
+                return Err(format!("unknown fault `{other}`: use crash, start, cut, heal, lose or delay"));
+            }
         };
         let target = match self.whom.as_str() {
             "c" => Target::Leader,
@@ -49,7 +71,7 @@ impl AskedFault {
             "b2" => Target::Node(Member(2)),
             other => return Err(format!("unknown machine `{other}`: use c, b1 or b2")),
         };
-        Ok(Timed { at: Span(self.at), action: action(target) })
+        Ok(action(target))
     }
 }
 
@@ -77,10 +99,11 @@ pub(crate) fn recordings(asked: &TransferParameters) -> Result<Value, String> {
         return Err(format!("the simulation is too long: use at most {} s", RECORDING_TIME_MAX.as_secs()));
     }
     let faults: Vec<Timed> = asked.faults.iter().map(AskedFault::parse).collect::<Result<_, _>>()?;
-    let is_wanted =
-        |protocol: &Protocol| asked.only.as_ref().is_none_or(|name| *name == protocol.to_string());
+    let is_wanted = |protocol: &Protocol| includes(asked.only.as_deref(), *protocol);
     let recordings = COMPARED.into_iter().filter(is_wanted).map(|protocol| {
-        let faults = faults.clone();
+        let own =
+            asked.faults.iter().zip(&faults).filter(|(one, _)| includes(one.protocol.as_deref(), protocol));
+        let faults = own.map(|(_, fault)| fault.clone()).collect();
         let recording = record(&RecordingScenario { protocol, is_refused: asked.refused, faults, until });
         let price = cost(protocol, 2);
         json!({
@@ -96,6 +119,11 @@ pub(crate) fn recordings(asked: &TransferParameters) -> Result<Value, String> {
         "sync": nanos(SYNC),
         "until": asked.until,
     }))
+}
+
+/// True if `only` names this protocol, or none.
+fn includes(only: Option<&str>, protocol: Protocol) -> bool {
+    only.is_none_or(|name| name == protocol.to_string())
 }
 
 #[cfg(test)]
@@ -172,11 +200,46 @@ mod tests {
         assert_ne!(split["violations"], json!([]), "one side commits and the other aborts");
     }
 
+    /// Returns the events of a kind for the messages with this name to bank 2.
+    fn to_bank_2(recording: &Value, kind: &str, name: &str) -> Vec<Value> {
+        let events = recording["events"].as_array().expect("events").iter();
+        events.filter(|e| e["kind"] == kind && e["what"] == name && e["to"] == "b2").cloned().collect()
+    }
+
+    /// Returns a fault of the first message with this name to bank 2.
+    fn on_message(kind: &str, name: &str, protocol: &str) -> String {
+        let send = &to_bank_2(&recorded("", false, protocol), "send", name)[0];
+        let whom = format!("m{}", send["message"]);
+        json!({"at": send["t"], "kind": kind, "whom": whom, "protocol": protocol}).to_string()
+    }
+
+    #[test]
+    fn a_lost_credit_loses_the_money_only_under_the_protocol_that_the_fault_names() {
+        let fault = on_message("lose", "Act", "none");
+        let recording = recorded(&fault, false, "none");
+        assert_eq!(to_bank_2(&recording, "lost", "Act").len(), 1);
+        assert_eq!(last(&recording)["balances"], json!({"a": 0, "b": 100}));
+        assert_eq!(recorded(&fault, false, "saga"), recorded("", false, "saga"));
+    }
+
+    #[test]
+    fn a_delayed_message_is_recorded_with_the_time_at_which_it_takes_effect() {
+        let recording = recorded(&on_message("delay", "Act", "none"), false, "none");
+        let send = &to_bank_2(&recording, "send", "Act")[0];
+        let time = |value: &Value| value.as_u64().expect("a time");
+        assert_eq!(time(&send["at"]) - time(&send["t"]), LATENCY.as_nanos() as u64 + DELAY.0);
+        assert_eq!(last(&recording)["balances"], json!({"a": 0, "b": 200}));
+        assert!(time(&last(&recording)["t"]) >= time(&send["at"]));
+    }
+
     #[test]
     fn unknown_faults_and_long_simulations_are_refused() {
         let why =
             asked(r#"{"faults":[{"at":0,"kind":"kick","whom":"c"}],"until":1}"#).expect_err("no such fault");
         assert!(why.contains("unknown fault `kick`"), "{why}");
+        let why =
+            asked(r#"{"faults":[{"at":0,"kind":"lose","whom":"c"}],"until":1}"#).expect_err("no message");
+        assert!(why.contains("unknown message `c`"), "{why}");
         let why = asked(r#"{"faults":[],"until":61000000000}"#).expect_err("too long");
         assert!(why.contains("at most 60 s"), "{why}");
     }

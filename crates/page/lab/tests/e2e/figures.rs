@@ -312,7 +312,8 @@ const OUTCOME_IN_LAB: &str = "(() => { \
     document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', bubbles: true })); \
     return new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn))).then(() => \
         place === 'sim' ? document.getElementById('summary').textContent \
-            : all('.lane').map(({ dataset }) => `${dataset.lane}: ${dataset.leader}`).sort().join(', ')) })()";
+            : all('.lane').map(({ dataset }) => `${dataset.lane}: ${dataset.leader}`) \
+                .sort().join(', ')) })()";
 
 #[test]
 fn the_link_of_every_figure_and_choice_opens_a_run_with_the_same_outcome() {

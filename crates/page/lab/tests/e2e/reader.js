@@ -74,7 +74,7 @@
       slider.dispatchEvent(new Event('input'));
     },
 
-    /** Chooses the first entry with this beginning in the menu of a figure's faults, and waits for its run. */
+    /** Chooses the first entry with this beginning in a figure's menu of faults, and waits for its run. */
     async interrupt(figure, label) {
       click(figure.querySelector('.figure-interrupt'));
       click([...document.querySelectorAll('.menu button')].find((one) => one.textContent.startsWith(label)));

@@ -66,8 +66,81 @@ fn a_decisive_message_leaves_a_trace_on_which_it_can_be_lost() {
     assert!(says(&mut page, NAME).contains("leads term 3"), "{}", says(&mut page, NAME));
     assert_eq!(texts(&mut page, NAME, ".trace .lost"), ["Yes"]);
 
-    page.evaluate(&format!("reader.interrupt({}, {})", figure(NAME), json!("Reset")));
-    assert_eq!((says(&mut page, NAME), texts(&mut page, NAME, ".trace").len()), (opening, 0));
+    assert_eq!(interrupt(&mut page, NAME, "Reset"), opening);
+    assert_eq!(texts(&mut page, NAME, ".trace"), [""; 0]);
+    page.assert_clean();
+}
+
+/// Chooses the first entry with this beginning in a figure's menu. Returns the caption afterwards.
+fn interrupt(page: &mut Page, name: &str, entry: &str) -> String {
+    page.evaluate(&format!("reader.interrupt({}, {})", figure(name), json!(entry)));
+    says(page, name)
+}
+
+/// Figures that show a definition or a table, and the adversary, whose only control delays messages.
+const WITHOUT_FAULTS: [&str; 11] = [
+    "marks",
+    "statement",
+    "chat",
+    "cache",
+    "models",
+    "properties",
+    "quorums",
+    "members",
+    "users",
+    "adversary",
+    "approaches",
+];
+
+/// A figure, a choice, a fault, and a part of the outcome.
+const FAULTS: &[(&str, &str, &str, &str)] = &[
+    ("timestamps", "Send the claims", "Delay Ann’s claim on its way to n1", "Ann is told “taken”"),
+    ("timestamps", "Send the claims", "Lose Ben’s claim on its way to n1", "never agree"),
+    ("commit-wait", "Admit the uncertainty", "Set bank 2’s clock back", "at 17 misses the transfer at 19"),
+    ("commit-wait", "Admit the uncertainty", "Delay Bob’s read", "as it must"),
+    ("commit-wait", "Trust the clocks", "Delay Bob’s read", "only by luck"),
+    ("no-protocol", "Bank 2 accepts", "Lose “credit”", "$100 is lost"),
+    ("two-phases", "Bank 2 votes yes", "Lose “commit”", "Transferred"),
+    ("saga", "Bank 2 refuses", "Delay “refund”", "Compensated"),
+];
+
+#[test]
+fn every_run_can_be_interrupted_and_tells_the_outcome() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "chapter");
+    let mut names = all_figures(&mut page);
+    names.retain(|name| texts(&mut page, name, ".figure-interrupt:not([hidden])").is_empty());
+    assert_eq!(names, WITHOUT_FAULTS);
+    for (name, choice, fault, outcome) in FAULTS {
+        choose(&mut page, name, choice);
+        let said = interrupt(&mut page, name, fault);
+        assert!(said.contains(outcome), "{name}, {fault}: {said}");
+    }
+    page.assert_clean();
+}
+
+#[test]
+fn a_message_of_a_transfer_is_lost_by_a_click_and_the_lab_lists_that() {
+    const NAME: &str = "no-protocol";
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, NAME);
+    choose(&mut page, NAME, "with Bob");
+    choose(&mut page, NAME, "Bank 2 accepts");
+    let reservation = ".prediction [data-shown] i:not([data-hidden])";
+    assert_eq!(texts(&mut page, NAME, reservation), [""; 0]);
+
+    page.click("[data-figure=no-protocol] .rung-grip");
+    assert_eq!(page.text(".menu button"), "Lose “debit” from client to bank 1");
+    page.press("Enter");
+    page.evaluate("reader.settle()");
+    assert_eq!(says(&mut page, NAME), "Not transferred: no money moved.");
+    assert_eq!(texts(&mut page, NAME, reservation), ["Your own run may differ."]);
+
+    page.click("[data-figure=no-protocol] .figure-lab");
+    page.wait_for("the fault", "document.querySelector('.fault-list .remove') !== null");
+    assert!(page.text(".fault-list").contains("“debit” from client to bank 1 is lost (no protocol)"));
     page.assert_clean();
 }
 

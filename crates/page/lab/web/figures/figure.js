@@ -13,7 +13,7 @@ import { toast } from '../shell/notices.js';
  */
 /**
  * An optional prediction, which is judged at the end of any run. So the reply to each answer must be true
- * whichever run the reader has seen.
+ * whichever choice the reader has seen. After a variation, it comes with a reservation.
  * @typedef {{ask:string, replies:Record<string, string>, right:string}} Question
  */
 /**
@@ -37,6 +37,7 @@ export class Figure {
     this.question = plan.question;
     /** @type {string|null} */ this.guess = null;
     this.isAnswerShown = false;
+    this.isVaried = false;
     /** @type {Size} */ this.size = { width: 0, height: 0, isNarrow: false };
 
     this.drawing = h('div', { class: 'figure-drawing' });
@@ -99,9 +100,13 @@ export class Figure {
     put(this.lab, { href, hidden: !href, 'data-outcome': this.picture.outcome?.() });
   }
 
-  /** Judges the prediction while the drawing shows the end of a run. @param {boolean} isShown */
-  showAnswer(isShown) {
-    if (isShown === this.isAnswerShown) return;
+  /**
+   * Judges the prediction while the drawing shows the end of a run.
+   * @param {boolean} isShown @param {boolean} isVaried true if the reader has changed the run
+   */
+  showAnswer(isShown, isVaried) {
+    if (isShown === this.isAnswerShown && isVaried === this.isVaried) return;
+    this.isVaried = isVaried;
     this.isAnswerShown = isShown;
     this.#drawPrediction();
   }
@@ -130,7 +135,8 @@ export class Figure {
     // All texts lie on top of each other, so that a reply does not move the essay.
     const replies = Object.entries(question.replies).map(([answer, reply]) => {
       const verdict = h('b', {}, answer === question.right ? 'Right: ' : `Not “${answer}”: `);
-      return h('span', { 'data-shown': isMarked && answer === guess }, verdict, reply);
+      const reservation = h('i', { 'data-hidden': !this.isVaried, text: ' Your own run may differ.' });
+      return h('span', { 'data-shown': isMarked && answer === guess }, verdict, reply, reservation);
     });
     const ask = h('span', { 'data-shown': !isMarked }, h('b', {}, 'Predict: '), question.ask);
     update(this.prediction, h('p', { role: 'status' }, ask, ...replies), h('div', {}, ...answers));

@@ -7,13 +7,15 @@ import { Trace } from '../data/trace.js';
 import { s } from '../shell/dom.js';
 import { canvas, label, pill } from './signs.js';
 import { MS, crashOf, inLab, withChanges } from './simulation.js';
-import { narrate, narrateChanges, story } from './story.js';
+import { messageFaults, narrate, narrateChanges, story } from './story.js';
 import { timeline } from './timeline.js';
 
 /**
  * A node learns of an operation: the deposit, or the claim of Ann or Ben. `known` is its order afterwards.
  * @typedef {{t:number, node:string, operation:string, known:string[]}} Arrival
  * @typedef {{t:number, orders:Record<string, string>, winners:string[], losers:string[]}} State
+ * @typedef {import('./story.js').Fault} Fault
+ * @typedef {import('./timeline.js').Arrow} Arrow
  */
 
 /** The client of each node. @type {Record<string, string>} */
@@ -39,43 +41,86 @@ export const BROADCAST = story({
   choices: [{ label: 'Send the claims', load: byLog }],
 });
 
-async function byTimestamps() {
-  /** @type {(Arrival & {counter:number, origin:string})[]} */ const events = await request('/api/lamport');
-  // The schedule has an order, but no times.
-  const arrivals = events.map((event, i) => ({ ...event, t: i + 1 }));
+/** The times of this run have no unit. Each operation is made at `t`, and takes `way` to the other node. */
+const OPERATIONS = [
+  { operation: 'deposit', node: 'n2', other: 'n1', t: 1, way: 1 },
+  { operation: 'Ben', node: 'n2', other: 'n1', t: 3, way: 3 },
+  { operation: 'Ann', node: 'n1', other: 'n2', t: 4, way: 1 },
+];
+/** Time from a client to its node. */
+const TRIP = 0.6;
+/** A delayed claim reaches its node after the other claim. */
+const DELAY = 2.7;
+
+/**
+ * Returns the messages that are sent under the reader's faults, and the operations that the nodes handle.
+ * @param {Fault[]} faults
+ */
+function scheduleOf(faults) {
+  const has = (/** @type {string} */ id, /** @type {string} */ kind) =>
+    faults.some(({ target, action }) => target === id && action === kind);
+  /** @param {Arrow & {id:string, name:string}} planned */
+  const send = (planned) => {
+    const arrives = planned.arrives + (has(planned.id, 'delay') ? DELAY : 0);
+    const isDown = faults.some(({ target, t }) => target === planned.to && t < arrives);
+    return { ...planned, arrives, isLost: isDown || has(planned.id, 'lose') };
+  };
+
+  const messages = [];
+  const handled = [];
+  for (const { operation, node, other, t: due, way } of OPERATIONS) {
+    const isClaim = operation === CLIENTS[node];
+    const name = isClaim ? `${operation}’s claim` : `the ${operation}`;
+    const asked = send({ ...question(operation, node, due - TRIP, due), id: `ask-${operation}`, name });
+    if (isClaim) messages.push(asked);
+    if (asked.isLost) continue;
+
+    const t = asked.arrives;
+    const looks = { id: `tell-${operation}`, name, text: isClaim ? '' : operation, tone: operation };
+    const told = send({ from: node, to: other, sent: t, arrives: t + way, ...looks });
+    messages.push(told);
+    handled.push({ t, node, operation });
+    if (!told.isLost) handled.push({ t: told.arrives, node: other, operation });
+  }
+  return { messages, handled: handled.sort((a, b) => a.t - b.t) };
+}
+
+/** @param {import('./story.js').Changes} [changes] */
+async function byTimestamps(changes) {
+  const faults = changes?.faults ?? [];
+  const { messages, handled } = scheduleOf(faults);
+  /** @type {{counter:number, origin:string, known:string[]}[]} */
+  const stamped = await request('/api/lamport', {
+    body: handled.map(({ node, operation }) => ({ node, operation })),
+  });
+  const arrivals = handled.map((one, i) => ({ ...one, ...stamped[i] }));
   const made = arrivals.filter(({ node, origin }) => node === origin);
   const stamps = Object.fromEntries(made.map((one) => [one.operation, `${one.counter}.${one.origin}`]));
-  const trip = 0.6;
 
-  const messages = made.flatMap(({ t, node, operation }) =>
-    arrivals
-      .filter((one) => one.operation === operation && one.node !== node)
-      .map((one) => ({
-        from: node,
-        to: one.node,
-        sent: t,
-        arrives: one.t,
-        text: operation === 'deposit' ? operation : '',
-        tone: operation,
-      })),
-  );
-  const questions = made
-    .filter(({ operation, node }) => operation === CLIENTS[node])
-    .map(({ t, node, operation }) => question(operation, node, t - trip, t));
+  const marks = made.map(({ t, node, operation }) => ({
+    id: node,
+    lane: node,
+    t,
+    text: stamps[operation],
+    tone: operation,
+  }));
   const plan = {
     lanes: { Ann: 10, n1: 62, n2: 124, Ben: 176 },
     from: 0.5,
-    to: 6.5,
-    arrows: [...messages, ...questions],
-    marks: made.map(({ t, node, operation }) => ({
-      lane: node,
-      t,
-      text: stamps[operation],
-      tone: operation,
-    })),
+    to: Math.max(6, ...messages.map(({ arrives }) => arrives)) + 0.5,
+    arrows: messages,
+    marks: [...marks, ...crashMarks(faults)],
   };
+  // A message that has arrived can still be lost or delayed: the run goes back to it.
+  const faultsAt = (/** @type {number} */ t) => [
+    ...crashesAt(t, faults),
+    ...messages
+      .filter(({ sent, isLost }) => sent <= t && !isLost)
+      .flatMap(({ id, name, to, sent }) => messageFaults(sent, id, `${name} on its way to ${to}`, String))
+      .filter(({ label }) => !faults.some((fault) => fault.label === label)),
+  ];
 
-  return claims(arrivals, plan, { opens: 2.2, trip, stamps }, [
+  const run = claims(arrivals, plan, { opens: 2.2, trip: TRIP, stamps, changes }, [
     [
       'Both nodes know of an earlier deposit with the number 1, so both counters stand at 1.',
       ({ orders }) => orders.n1 === 'deposit' && stamps.deposit === '1.n2',
@@ -97,6 +142,7 @@ async function byTimestamps() {
       ({ orders, winners }) => orders.n1 === orders.n2 && winners.length === 2,
     ],
   ]);
+  return { ...run, faultsAt };
 }
 
 /** Ben asks first, but Ann's node is the leader. */
@@ -142,9 +188,8 @@ async function byLog(changes) {
 
   const lanes = { Ann: 10, n1: 54, Log: 98, n2: 142, Ben: 186 };
   const faults = changes?.faults ?? [];
-  const crashes = faults.map(({ t, target }) => ({ lane: target, t, text: 'crashed', tone: 'violation' }));
   const to = Math.max(1440 * MS, ...[...arrivals, ...faults].map(({ t }) => t + 2 * trip));
-  const plan = { lanes, from: 1170 * MS, to, arrows, marks: [...marks, ...crashes] };
+  const plan = { lanes, from: 1170 * MS, to, arrows, marks: [...marks, ...crashMarks(faults)] };
   const logged = (/** @type {number} */ t) =>
     marks
       .filter((mark) => mark.t <= t)
@@ -165,12 +210,29 @@ async function byLog(changes) {
       ({ orders, losers }) => orders.n2 === 'Ann,Ben' && losers.join() === 'Ben',
     ],
   ]);
-  const running = Object.keys(CLIENTS).filter((id) => !crashes.some(({ lane }) => lane === id));
   return {
     ...run,
-    faultsAt: (/** @type {number} */ t) => running.map((id) => crashOf(id, t)),
+    faultsAt: (/** @type {number} */ t) => crashesAt(t, faults),
     ...inLab(trace, plan.from),
   };
+}
+
+/** Offers to crash the nodes that are running. @param {number} t @param {Fault[]} faults */
+function crashesAt(t, faults) {
+  const running = Object.keys(CLIENTS).filter((id) => !faults.some((one) => one.target === id && one.t <= t));
+  return running.map((id) => crashOf(id, t));
+}
+
+/** @param {Fault[]} faults */
+function crashMarks(faults) {
+  const crashes = faults.filter(({ target }) => target in CLIENTS);
+  return crashes.map(({ t, target }) => ({
+    id: target,
+    lane: target,
+    t,
+    text: 'crashed',
+    tone: 'violation',
+  }));
 }
 
 /** @param {string} client @param {string} node @param {number} sent @param {number} arrives */
@@ -231,7 +293,11 @@ function claims(arrivals, plan, { opens, trip, stamps, changes }, captions) {
 }
 
 /** @param {State} state @returns {import('./moment.js').Outcome} */
-function outcomeOf({ winners, losers }) {
+function outcomeOf({ orders, winners, losers }) {
+  if (winners.length > 1) {
+    const end = orders.n1 === orders.n2 ? 'agree on the order too late' : 'never agree on the order';
+    return { kind: 'bad', says: `Both are told “yours”, and the nodes ${end}.` };
+  }
   const heard = Object.values(CLIENTS).map((name) => {
     if (winners.includes(name)) return `${name} is told “yours”`;
     return losers.includes(name) ? `${name} is told “taken”` : `${name} gets no answer`;

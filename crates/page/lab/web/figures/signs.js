@@ -63,6 +63,11 @@ export function line(from, to, tone = 'muted', looks = '') {
   return s('path', { class: `line ${looks}`, 'data-tone': tone, d: `M${from.x} ${from.y}L${to.x} ${to.y}` });
 }
 
+/** Returns an invisible band that makes a line easier to hit. @param {Point} from @param {Point} to */
+export function grip(from, to) {
+  return s('path', { class: 'grip', d: `M${from.x} ${from.y}L${to.x} ${to.y}` });
+}
+
 /** @param {Point} from @param {Point} to @param {Tone} tone */
 export function arrow(from, to, tone) {
   const angle = (Math.atan2(to.y - from.y, to.x - from.x) * 180) / Math.PI;

@@ -6,7 +6,7 @@ import { lasting, powerCut, simAddress, timed, withoutLine } from '../data/scrip
 import { Trace } from '../data/trace.js';
 import { entryState, view } from '../data/view.js';
 import { scriptTime, summary } from '../data/words.js';
-import { narrate, narrateChanges } from './story.js';
+import { messageFaults, narrate, narrateChanges } from './story.js';
 
 /**
  * @typedef {import('../data/trace.js').TraceEvent} Event
@@ -174,13 +174,11 @@ function faultsOf({ t, nodes, messages }, opens) {
   const ofMessages = messages
     .filter((one) => !one.isLost && (!one.isRoutine || t < one.end))
     .reverse()
-    .flatMap(({ id, text, from, to, t: sentAt }) => {
-      const message = { t: Math.max(opens, sentAt), target: id };
-      return [
-        { ...message, label: `Lose “${text}” from ${from} to ${to}`, action: [`lose ${id}`] },
-        { ...message, label: `Delay “${text}” from ${from} to ${to}`, action: [`delay ${id} ${DELAY}`] },
-      ];
-    });
+    .flatMap(({ id, text, from, to, t: sentAt }) =>
+      messageFaults(Math.max(opens, sentAt), id, `“${text}” from ${from} to ${to}`, (kind) => [
+        kind === 'lose' ? `lose ${id}` : `delay ${id} ${DELAY}`,
+      ]),
+    );
   return [...ofNodes, ...ofMessages];
 }
 

@@ -66,6 +66,18 @@ export function narrateChanges(times, { faults }, outcome) {
 }
 
 /**
+ * Returns the two faults of a message.
+ * @param {number} t @param {string} target @param {string} name
+ * @param {(kind:'lose'|'delay') => any} actionOf @returns {Fault[]}
+ */
+export function messageFaults(t, target, name, actionOf) {
+  return [
+    { t, target, label: `Lose ${name}`, action: actionOf('lose') },
+    { t, target, label: `Delay ${name}`, action: actionOf('delay') },
+  ];
+}
+
+/**
  * Finds the moment of each caption. Throws if the run contradicts one.
  * @template State
  * @param {number[]} times at which the state changes, in any order
@@ -262,7 +274,7 @@ class Story {
   #onFrame() {
     const { figure, player } = this;
     figure.draw();
-    figure.showAnswer(player.position === player.last);
+    figure.showAnswer(player.position === player.last, !!this.changes);
   }
 }
 

@@ -2,12 +2,13 @@
 /** A drawing in which time runs to the right, with a lane for each participant. It grows while it plays. */
 
 import { s } from '../shell/dom.js';
-import { arrow, beside, between, label, line, pill, pillWidth } from './signs.js';
+import { arrow, beside, between, grip, label, line, pill, pillWidth } from './signs.js';
 
 /**
  * @typedef {import('./signs.js').Tone} Tone
  * @typedef {{lane:string, from:number, to:number, text:string, tone:Tone, note?:string}} Bar
- * @typedef {{from:string, to:string, sent:number, arrives:number, text?:string, tone:Tone, id?:string}} Arrow
+ * @typedef {{from:string, to:string, sent:number, arrives:number, text?:string, tone:Tone, id?:string,
+ *   isLost?:boolean}} Arrow
  * @typedef {{lane:string, t:number, text:string, tone:Tone, down?:number, id?:string}} Mark `down` moves it
  *   off its lane. An `id` makes it a target for the reader's faults
  * @typedef {object} Timeline
@@ -20,6 +21,8 @@ import { arrow, beside, between, label, line, pill, pillWidth } from './signs.js
  */
 
 const BAR_HEIGHT = 26;
+/** Share of its way after which a lost message ends. */
+const LOST_AT = 0.7;
 /** Approximate width of a letter in the name of a lane. */
 const LETTER = 9.5;
 
@@ -39,6 +42,7 @@ export function timeline(plan, now, width) {
     s(
       'g',
       { 'data-target': name },
+      grip({ x: 0, y: lanes[name] }, at(name, plan.to)),
       line(at(name, plan.from), at(name, plan.to), 'muted', 'faint'),
       label({ x: 0, y: lanes[name] }, name, 'strong start', name),
     );
@@ -57,17 +61,21 @@ export function timeline(plan, now, width) {
     );
   };
 
-  const drawArrow = (/** @type {Arrow} */ { from, to, sent, arrives, text, tone, id }) => {
+  const drawArrow = (/** @type {Arrow} */ { from, to, sent, arrives, text, tone, id, isLost }) => {
     const direction = Math.sign(lanes[to] - lanes[from]);
     const clearance = (/** @type {string} */ lane) =>
       direction * (bars.some((bar) => bar.lane === lane) ? BAR_HEIGHT / 2 : 2);
     const start = beside(at(from, sent), 0, clearance(from));
     const end = beside(at(to, arrives), 0, -clearance(to));
     const share = now >= arrives ? 1 : (now - sent) / (arrives - sent);
+    const isGone = isLost && share >= LOST_AT;
+    const tip = between(start, end, isGone ? LOST_AT : Math.max(0.01, share));
     return s(
       'g',
       { 'data-target': id },
-      arrow(start, between(start, end, Math.max(0.01, share)), tone),
+      !!id && grip(between(start, tip, 0.2), between(start, tip, 0.8)),
+      isGone ? line(start, tip, tone, 'dashed') : arrow(start, tip, tone),
+      isGone && label(tip, '✗', 'strong', 'violation'),
       !!text && share >= 0.5 && label(between(start, end, 0.45), text, 'small strong', tone),
     );
   };

@@ -5,6 +5,7 @@ import { Ladder, withoutSilence } from '../transfer/ladder.js';
 import {
   WHO,
   hasCoordinator,
+  messageName,
   messagesOf,
   outcomeOf,
   record,
@@ -14,7 +15,7 @@ import {
   withoutRetries,
 } from '../transfer/recording.js';
 import { MS } from './simulation.js';
-import { narrate, narrateChanges, story } from './story.js';
+import { messageFaults, narrate, narrateChanges, story } from './story.js';
 
 /**
  * @typedef {import('../transfer/recording.js').Fault} Fault
@@ -46,6 +47,8 @@ const AFTER_NS = 1600 * MS;
 const STEADY_NS = 180 * MS;
 /** Width of the rest of that axis, as a share of its steady part. */
 const REST = 0.7;
+/** A coordinator forgets a transfer once all banks have committed, and then presumes that it was aborted. */
+const LATE_ABORT = ' The “abort” only answers a late message, and undoes nothing.';
 
 /**
  * Returns a slider that moves the first fault of a figure.
@@ -348,7 +351,10 @@ function transfer(label, plan, captions) {
     });
 
     const isCrowded = changes || protocol === '3pc';
-    const messages = isCrowded ? withoutRetries(messagesOf(recording)) : messagesOf(recording);
+    const sent = messagesOf(recording).filter(
+      ({ name }) => protocol !== '2pc-replicated' || name !== 'decision?',
+    );
+    const messages = isCrowded ? withoutRetries(sent) : sent;
     const knots = changes ? steadyKnots(messages, until) : withoutSilence(messages, until);
     /** @type {Ladder|undefined} */ let ladder;
     /** @type {import('./story.js').Run['draw']} */
@@ -361,12 +367,16 @@ function transfer(label, plan, captions) {
 
     const outcome = outcomeOf(recording, until);
     const kind = outcome.kind === 'good' && !isPaid(stateAt(until)) ? 'none' : outcome.kind;
+    const hasLateAbort = isPaid(stateAt(until)) && messages.some(({ name }) => name === 'abort');
     const all = [...[...events, ...spans].map((one) => one.t), ...messages.map((one) => one.at), until];
     const times = all.filter((t) => t <= until);
     const told = changes
-      ? narrateChanges(times, changes, { kind, says: outcome.says })
+      ? narrateChanges(times, changes, { kind, says: outcome.says + (hasLateAbort ? LATE_ABORT : '') })
       : narrate([opens * MS, ...times.filter((t) => t >= opens * MS)], stateAt, captions);
-    const faultsAt = (/** @type {number} */ t) => faultsOf(recording, faults, t);
+    const faultsAt = (/** @type {number} */ t) => [
+      ...machineFaults(recording, faults, t),
+      ...faultsOnMessages(recording, messages, t),
+    ];
     return { ...told, draw, faultsAt, lab: transferAddress(faults, refused, protocol), inLab: outcome.says };
   };
   return { label, load };
@@ -379,16 +389,16 @@ function changed(told, { faults, moment, isChosen }) {
 }
 
 /**
- * Returns the faults that the reader can add to others.
+ * Returns the faults of machines that the reader can add to others.
  * @param {import('../transfer/recording.js').Recording} recording @param {Fault[]} others @param {number} t
  * @returns {import('./story.js').Fault[]}
  */
-function faultsOf(recording, others, t) {
+function machineFaults(recording, others, t) {
   const at = Math.ceil(t / MS) * MS;
   const latest = (/** @type {(fault:Fault) => boolean} */ is) =>
     others.toSorted((a, b) => a.at - b.at).findLast((fault) => fault.at <= t && is(fault))?.kind;
   const banks = recording.machines.filter(([, part]) => part === 'bank').map(([id]) => id);
-  return /** @type {Fault['whom'][]} */ (['c', ...banks]).flatMap((whom) => {
+  return /** @type {(keyof typeof WHO)[]} */ (['c', ...banks]).flatMap((whom) => {
     const name = whom !== 'c' || hasCoordinator(recording) ? WHO[whom] : 'the client';
     const isDown = latest((one) => one.whom === whom && /crash|start/.test(one.kind)) === 'crash';
     const isCut = latest((one) => one.kind === 'heal' || (one.whom === whom && one.kind === 'cut')) === 'cut';
@@ -396,6 +406,28 @@ function faultsOf(recording, others, t) {
       isDown ? ['start', `Restart ${name}`] : ['crash', `Crash ${name}`],
       isCut ? ['heal', 'Heal the network'] : ['cut', `Cut ${name} off`],
     ].map(([kind, label]) => ({ t: at, target: whom, label, action: { at, kind, whom } }));
+  });
+}
+
+/**
+ * Returns the faults of the messages that were sent by `t`, the latest first.
+ * @param {import('../transfer/recording.js').Recording} recording
+ * @param {import('../transfer/recording.js').Message[]} messages @param {number} t
+ */
+function faultsOnMessages(recording, messages, t) {
+  const intact = messages.filter((one) => one.t <= t && !one.isLost);
+  return intact.reverse().flatMap((one) => {
+    // An address has whole milliseconds.
+    const at = Math.ceil(one.t / MS) * MS;
+    const actionOf = (/** @type {string} */ kind) => ({
+      at,
+      kind,
+      whom: one.id,
+      protocol: recording.protocol,
+    });
+    const both = messageFaults(at, one.id, messageName(recording, one), actionOf);
+    // A second delay would outlast the run.
+    return both.filter(({ action }) => action.kind !== one.fault);
   });
 }
 

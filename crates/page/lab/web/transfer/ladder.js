@@ -25,7 +25,7 @@ import {
 /**
  * `knots` are pairs of a time and its position, in any unit; the last one is the end of the recording.
  * `inject` is called when the user clicks a machine's line.
- * `messages` are those to draw, by default all.
+ * `messages` are those to draw, by default all. If they are given, each is a target for a figure's faults.
  * @typedef {{width:number, height:number, knots:number[][], messages?:Message[], inject?:Inject}} Layout
  * @typedef {(whom:'c'|'b1'|'b2', t:number, at:DOMRect) => void} Inject
  */
@@ -55,7 +55,7 @@ const PADLOCK = 'M-5 -1h10v8h-10zM-3 -1v-3a3 3 0 0 1 6 0v3h-1.4v-3a1.6 1.6 0 0 0
 
 /**
  * Returns knots that shorten the times without messages, and make room for the name of a pre-commit.
- * @param {Pick<Message, 't'|'at'|'name'>[]} messages @param {number} until
+ * @param {Pick<Message, 't'|'at'|'name'|'fault'>[]} messages @param {number} until
  */
 export function withoutSilence(messages, until) {
   const knots = [[0, 0]];
@@ -63,7 +63,9 @@ export function withoutSilence(messages, until) {
     const [t, x] = knots[knots.length - 1];
     if (to > t) knots.push([to, x + Math.min(most, stretch * (to - t))]);
   };
-  for (const { t, at, name } of [...messages].sort((a, b) => a.t - b.t)) {
+  // The way of a delayed message counts as silence, or it would leave no room for the others.
+  const flights = messages.map((one) => (one.fault === 'delay' ? { ...one, t: one.at } : one));
+  for (const { t, at, name } of flights.sort((a, b) => a.t - b.t)) {
     extend(t, SILENCE_NS);
     extend(Math.min(at, until), Infinity, name === 'pre-commit' ? PRE_COMMIT_STRETCH : 1);
   }
@@ -97,8 +99,8 @@ export class Ladder {
       this.later,
       this.cursor,
       ...this.#axis(),
-      ...this.signs.map(([, sign]) => sign),
       ...(layout.inject ? ids.map((id) => this.#target(id)) : []),
+      ...this.signs.map(([, sign]) => sign),
     );
   }
 
@@ -232,10 +234,16 @@ export class Ladder {
         length = Math.hypot(dx, dy) * (one.isLost ? LOST_AT : 1) * (one.isLost && isAcross(one) ? 0.5 : 1),
         angle = (Math.atan2(dy, dx) * 180) / Math.PI;
       this.#label(one, [x1, y1, dx, dy], angle);
+      const transform = `translate(${x1} ${y1}) rotate(${angle})`;
+      if (this.layout.messages && !one.isLost) {
+        // The ends of the arrow are left to the machines.
+        const area = { d: `M${0.25 * length} 0H${0.75 * length}`, transform };
+        this.signs.push([one.t, s('path', { ...area, class: 'rung-grip', 'data-target': one.id })]);
+      }
       const kind = one.isLost ? 'gone' : '';
       return s(
         'g',
-        { class: `rung-message ${kind}`, transform: `translate(${x1} ${y1}) rotate(${angle})` },
+        { class: `rung-message ${kind}`, transform },
         s('path', { d: `M0 0H${length}` }),
         s('path', { d: one.isLost ? cross(length, 0, 4) : `M${length - 8} -4l8 4l-8 4` }),
       );
@@ -247,7 +255,8 @@ export class Ladder {
    * @param {Message} message @param {number[]} line @param {number} angle
    */
   #label(message, [x1, y1, dx, dy], angle) {
-    const { t, at, content } = message,
+    const { t, at, fault } = message,
+      content = fault === 'delay' ? '(late)' : message.content,
       whole = `${message.name} ${content}`.trim(),
       name = (message.name.length + CONTENT_LETTERS) * LABEL_LETTER <= dx - 4 ? whole : message.name,
       size = name.length * LABEL_LETTER,
@@ -268,7 +277,7 @@ export class Ladder {
     }
   }
 
-  /** Marks a fault or a decision. @param {Omit<import('./recording.js').Event, 'to'|'at'>} e */
+  /** Marks a fault or a decision. @param {Omit<import('./recording.js').Event, 'to'|'at'|'message'>} e */
   #sign({ t, kind, who, what }) {
     const isDecision = (kind === 'applied' || kind === 'decided') && hasVotes(this.recording),
       text = isDecision

@@ -5,13 +5,17 @@ import { request } from '../data/request.js';
 import { duration, sentence } from '../data/words.js';
 
 /**
- * @typedef {{t:number, kind:string, who:string, to:string|null, what:string|null, at:number|null}} Event
+ * @typedef {{t:number, kind:string, who:string, to:string|null, what:string|null, at:number|null,
+ *   message:number|null}} Event
  * @typedef {{t:number, balances:Record<string, number>, locked:string[]}} State
  * @typedef {{protocol:string, machines:[string, 'coordinator'|'bank'][], asked:string|null, events:Event[],
  *   states:State[], told:[number, string]|null, messages:number, violations:string[]}} Recording
- * @typedef {{at:number, kind:'crash'|'start'|'cut'|'heal', whom:'c'|'b1'|'b2'}} Fault
- * @typedef {{t:number, at:number, from:string, to:string, name:string, content:string, isLost:boolean}}
- *   Message
+ * @typedef {{at:number, kind:'crash'|'start'|'cut'|'heal', whom:'c'|'b1'|'b2'}} MachineFault
+ * @typedef {{at:number, kind:'lose'|'delay', whom:string, protocol:string}} MessageFault `whom` is the `id`
+ *   of a message, which is valid only in one protocol
+ * @typedef {MachineFault|MessageFault} Fault
+ * @typedef {{id:string, t:number, at:number, from:string, to:string, name:string, content:string,
+ *   isLost:boolean, fault?:string}} Message `fault` is the kind of the last one that was aimed at it
  * @typedef {{kind:'good'|'bad'|'open', says:string, locked:number, missing:number}} Outcome
  */
 /**
@@ -40,6 +44,7 @@ export const APPROACHES = {
 };
 export const WHO = { c: 'the coordinator', b1: 'bank 1', b2: 'bank 2' };
 export const HAPPENS = { crash: 'crashes', start: 'restarts', cut: 'is cut off', heal: 'the network heals' };
+export const HAPPENS_TO_MESSAGE = { lose: 'is lost', delay: 'is delayed' };
 
 /** Names of messages that differ from those in the code. @type {Record<string, string>} */
 const MESSAGES = {
@@ -87,7 +92,10 @@ export function hasCoordinator({ protocol }) {
  * @param {Fault[]} faults @param {boolean} refused @param {string} [protocol] the one that is shown first
  */
 export function transferAddress(faults, refused, protocol) {
-  const parts = faults.map((one) => `${Math.round(one.at / 1e6)}:${one.kind}:${one.whom}`);
+  const parts = faults.map((one) => {
+    const only = 'protocol' in one ? `:${one.protocol}` : '';
+    return `${Math.round(one.at / 1e6)}:${one.kind}:${one.whom}${only}`;
+  });
   return `#transfer&${refused ? 'no&' : ''}${protocol ? `p=${protocol}&` : ''}x=${parts.join(',')}`;
 }
 
@@ -96,6 +104,11 @@ export function machineName(recording, id) {
   if (id.startsWith('b')) return `bank ${id.slice(1)}`;
   if (recording.protocol === '2pc-replicated') return `coordinator ${id.slice(1)}`;
   return hasCoordinator(recording) ? 'coordinator' : 'client';
+}
+
+/** Returns a message's name, sender and receiver. @param {Recording} recording @param {Message} message */
+export function messageName(recording, { name, from, to }) {
+  return `“${name}” from ${machineName(recording, from)} to ${machineName(recording, to)}`;
 }
 
 /** Returns the accounts at a bank. @param {Recording} recording @param {string} id @returns {('a'|'b')[]} */
@@ -140,14 +153,31 @@ export function messagesOf(recording) {
     .filter((e) => e.kind === 'send' && isDrawn(e))
     .map((e) => {
       const [from, to, at] = [e.who, String(e.to), Number(e.at)];
-      return { t: e.t, at, from, to, ...wordsOf(e), isLost: isLost(recording, e) };
+      const fault = events.findLast(
+        (one) => one.message === e.message && one.kind in HAPPENS_TO_MESSAGE,
+      )?.kind;
+      return {
+        id: `m${e.message}`,
+        t: e.t,
+        at,
+        from,
+        to,
+        ...wordsOf(e),
+        isLost: isLost(recording, e),
+        fault,
+      };
     });
 }
 
-/** Returns the first and the last of equal messages. @param {Message[]} messages */
+/**
+ * Returns the first and the last of equal messages, and those that a fault was aimed at.
+ * @param {Message[]} messages
+ */
 export function withoutRetries(messages) {
   const keys = messages.map(({ from, to, name }) => `${from} ${to} ${name}`);
-  return messages.filter((_, i) => i === keys.indexOf(keys[i]) || i === keys.lastIndexOf(keys[i]));
+  return messages.filter(
+    ({ fault }, i) => fault || i === keys.indexOf(keys[i]) || i === keys.lastIndexOf(keys[i]),
+  );
 }
 
 /**
@@ -168,8 +198,8 @@ export function loggedAt(recording) {
 }
 
 /** @param {Recording} recording @param {Event} send */
-function isLost({ events }, { who, to, at }) {
-  return events.some((e) => e.kind === 'lost' && e.who === who && e.to === to && e.t === at);
+function isLost({ events }, { message }) {
+  return events.some((e) => e.kind === 'lost' && e.message === message);
 }
 
 /**

@@ -8,8 +8,10 @@ import { Ladder, withoutSilence } from './ladder.js';
 import {
   APPROACHES,
   HAPPENS,
+  HAPPENS_TO_MESSAGE,
   WHO,
   answerTime,
+  messageName,
   messagesOf,
   record,
   transferAddress,
@@ -22,6 +24,7 @@ import { showMenu } from '../shell/menu.js';
 import { pushAddress } from '../shell/past.js';
 
 /** @typedef {import('./recording.js').Fault} Fault */
+/** @typedef {import('./recording.js').MachineFault} MachineFault */
 /** @typedef {import('./recording.js').Answer} Answer @typedef {import('./recording.js').Measured} Measured */
 
 const MS = 1e6;
@@ -235,8 +238,11 @@ export class Transfer {
       all = new Map(answer.recordings.map((one) => [one.recording.protocol, one])),
       order = new Set([this.first ?? '', ...Object.keys(APPROACHES)]),
       shown = [...order].flatMap((id) => all.get(id) ?? []);
-    const inject = (/** @type {Fault['whom']} */ whom, /** @type {number} */ t, /** @type {DOMRect} */ at) =>
-      faultMenu(whom, t, at, (fault) => this.change([...this.injected, fault]));
+    const inject = (
+      /** @type {MachineFault['whom']} */ whom,
+      /** @type {number} */ t,
+      /** @type {DOMRect} */ at,
+    ) => faultMenu(whom, t, at, (fault) => this.change([...this.injected, fault]));
     const messages = shown.flatMap(({ recording }) => withoutRetries(messagesOf(recording))),
       knots = withoutSilence(messages, UNTIL);
     this.ladders = shown.map(({ recording }) => {
@@ -269,13 +275,26 @@ export class Transfer {
         h('li', { class: 'quiet-text', key: 'none', text: 'No faults. Click a machine’s line to add one.' }),
       ];
     return this.injected.map((one) => {
-      const text =
-          `${(one.at / 1e9).toFixed(2)} s: ` +
-          `${one.kind === 'heal' ? HAPPENS.heal : `${WHO[one.whom]} ${HAPPENS[one.kind]}`}`,
+      const text = `${(one.at / 1e9).toFixed(2)} s: ${this.describe(one)}`,
         remove = () => this.change(this.injected.filter((other) => other !== one));
       const button = { class: 'remove', 'aria-label': `Remove: ${text}`, text: '×', onclick: remove };
       return h('li', { key: text }, h('span', { text }), h('button', { type: 'button', ...button }));
     });
+  }
+
+  /** @param {Fault} fault */
+  describe(fault) {
+    if (!('protocol' in fault))
+      return fault.kind === 'heal' ? HAPPENS.heal : `${WHO[fault.whom]} ${HAPPENS[fault.kind]}`;
+
+    const { recording } = this.ladders.find((one) => one.recording.protocol === fault.protocol) ?? {};
+    // After a change of an earlier fault, the message may no longer be on its way at this time.
+    const message =
+      recording && messagesOf(recording).find(({ id, fault: kind }) => kind && id === fault.whom);
+    const what = message
+      ? `${messageName(recording, message)} ${HAPPENS_TO_MESSAGE[fault.kind]}`
+      : `no message to ${fault.kind}`;
+    return `${what} (${APPROACHES[fault.protocol][0].toLowerCase()})`;
   }
 
   /** @param {Answer} answer @param {Measured[]} shown */
@@ -312,10 +331,11 @@ export class Transfer {
 
 /**
  * Offers the faults of a machine at a moment.
- * @param {Fault['whom']} whom @param {number} t @param {DOMRect} at @param {(fault:Fault) => void} inject
+ * @param {MachineFault['whom']} whom @param {number} t @param {DOMRect} at
+ * @param {(fault:Fault) => void} inject
  */
 export function faultMenu(whom, t, at, inject) {
-  const add = (/** @type {Fault['kind']} */ kind) => () => inject({ at: t, kind, whom });
+  const add = (/** @type {MachineFault['kind']} */ kind) => () => inject({ at: t, kind, whom });
   showMenu(`${sentence(WHO[whom])} at ${span(t)}`, at, [
     { label: 'Crash', action: add('crash'), note: 'it loses everything that was not synced' },
     { label: 'Restart', action: add('start') },
@@ -348,8 +368,11 @@ function span(ns) {
 /** @param {string} text @returns {Fault[]} */
 function faultsOf(text) {
   return (unpack(text) ?? '').split(',').flatMap((part) => {
-    const [at, kind, whom] = part.split(':');
-    const isFault = /^\d+$/.test(at) && kind in HAPPENS && whom in WHO;
-    return isFault ? [/** @type {Fault} */ ({ at: Number(at) * MS, kind, whom })] : [];
+    const [at, kind, whom, protocol] = part.split(':');
+    const isOnMachine = kind in HAPPENS && whom in WHO;
+    const isOnMessage =
+      kind in HAPPENS_TO_MESSAGE && /^m\d+$/.test(whom) && Object.hasOwn(APPROACHES, protocol);
+    if (!/^\d+$/.test(at) || !(isOnMachine || isOnMessage)) return [];
+    return [/** @type {Fault} */ ({ at: Number(at) * MS, kind, whom, ...(isOnMessage && { protocol }) })];
   });
 }
