@@ -114,7 +114,7 @@ impl Process for Orchestrator {
             (self.clock.read(now), self.clock.tick_at.map(|at| at.since(now))).hash(digest);
         }
         for (id, saga) in &self.sagas {
-            (id, &saga.plan, &saga.backward, &saga.origin, saga.is_suspended).hash(digest);
+            (id, &saga.plan, &saga.backward, &saga.origin, saga.is_suspended, saga.is_reserved).hash(digest);
             for (step, Progress { state, decision, paused, attempts, call, is_overdue, failure, .. }) in
                 saga.steps.iter().enumerate()
             {
@@ -272,7 +272,7 @@ impl Orchestrator {
         Ok(())
     }
 
-    /// A reserved saga is suspended, so it does nothing, but it counts for the floor and the limits.
+    /// A reserved saga does nothing, but it counts for the floor and the limits.
     fn reserve(
         &mut self,
         now: Time,
@@ -282,7 +282,7 @@ impl Orchestrator {
     ) -> Result<(), Refusal> {
         assert!(self.config.is_kept, "a checkpoint would store a reserved saga");
         let mut saga = self.admit(plan)?;
-        saga.is_suspended = true;
+        saga.is_reserved = true;
         out.record(Record::Counted { saga: self.last });
         out.event(Event::Began { ticket, saga: self.last });
         self.insert(now, self.last, saga, out);
@@ -291,7 +291,7 @@ impl Orchestrator {
 
     fn settle(&mut self, now: Time, id: SagaId, has_begun: bool, out: &mut Effects<Self>) {
         if has_begun {
-            self.change(now, id, out, |change| change.saga.is_suspended = false);
+            self.change(now, id, out, |change| change.saga.is_reserved = false);
         } else if let Some(saga) = self.sagas.remove(&id) {
             self.schedule.remove(id, &saga);
         }
@@ -421,7 +421,7 @@ struct Change<'a> {
 impl Change<'_> {
     /// Starts all steps or compensations that are ready, and ends the saga if it is finished.
     fn advance(&mut self) {
-        if self.saga.is_suspended {
+        if self.saga.is_suspended || self.saga.is_reserved {
             return;
         }
         self.go_forward();

@@ -50,6 +50,8 @@ pub struct Saga {
     pub origin: Option<String>,
     /// True from a restore until an operator resumes or cancels the saga. It sends no requests meanwhile.
     pub is_suspended: bool,
+    /// True from [`Request::Reserve`](super::Request::Reserve) until it is settled. No step begins meanwhile.
+    pub(super) is_reserved: bool,
     /// Indexes of the steps that each step follows.
     pub(super) after: Vec<Vec<usize>>,
 }
@@ -198,6 +200,7 @@ impl Saga {
             is_over: false,
             origin: None,
             is_suspended: false,
+            is_reserved: false,
         })
     }
 

@@ -227,6 +227,7 @@ impl Request {
 
     pub(in crate::member) fn is_long_poll(&self) -> bool {
         ["wait", "wait-ms", "since"].into_iter().any(|name| self.parameter(name).is_some())
+            || self.route.name.ends_with("{keyspace}/changes")
     }
 
     /// Returns the size of the target and the body, in bytes.

@@ -25,7 +25,9 @@ impl TransactionHost {
         saga: SagaId,
         context: &mut Context<'_>,
     ) {
-        let incarnation = self.processes.orchestrator_incarnation().expect("it has just answered");
+        let Some(incarnation) = self.processes.orchestrator_incarnation() else {
+            return context.reply(client, Err(HostError::Unavailable));
+        };
         let plan = asked.saga.clone().expect("it was reserved");
         self.reserved.insert(client, SagaStart { incarnation, saga, plan });
         if let Err(error) = self.begin_transaction(client, asked, false, context) {

@@ -83,6 +83,7 @@ routes!(
         }
 
         body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));
+        body.saga.iter().flat_map(|saga| &saga.steps).for_each(|step| cx.note_history_gap(&step.service));
         let is_order = transaction.is_order();
         cx.coordinate(requests::run(transaction)).map(move |cx, response| {
             let ended = response.map_err(|error| match error {
