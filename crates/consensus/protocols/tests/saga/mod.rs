@@ -8,6 +8,7 @@ mod subject {
 
 mod plans;
 mod random;
+mod reserved;
 mod restored;
 mod runs;
 mod script;
