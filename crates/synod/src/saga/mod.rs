@@ -19,9 +19,7 @@ use serde_json::Value;
 use show::{SagaList, drawn, list, show};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use synod_api::sagas::{
-    ResolveStep, Saga, SagaAccepted, SagaRequest, SagaState, Step, StepState, StepStatus,
-};
+use synod_api::sagas::{ResolveStep, Saga, SagaAccepted, SagaRequest, SagaState, Step};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -393,22 +391,17 @@ fn resolve(options: &SagaResolve) -> Done {
     Ok(())
 }
 
-/// Returns the named step if it can be retried, or without a name the only such step. The route would also
-/// approve an action, so one that waits for approval is left out.
+/// Returns the named step if it can be retried, or without a name the only such step.
 fn select_step<'a>(saga: &'a Saga, wanted: Option<&str>) -> Result<&'a str, String> {
-    let applies = |step: &&StepStatus| match step.state {
-        StepState::Paused => step.attempts > 0,
-        StepState::Started | StepState::Undoing => !step.service.is_empty(),
-        _ => false,
-    };
-    let mut names = Vec::from_iter(saga.steps.iter().filter(applies).map(|step| step.name.as_str()));
+    let retries = saga.interventions.iter().filter(|it| it.command == "retry");
+    let mut names = Vec::from_iter(retries.filter_map(|it| it.step.as_deref()));
     names.retain(|name| wanted.is_none_or(|wanted| wanted == *name));
 
     let id = &saga.saga;
     let named = wanted.map(|name| format!(" `{name}`")).unwrap_or_default();
     match names[..] {
         [one] => Ok(one),
-        [] => Err(format!("{id} has no step{named} to retry. See `synod saga show {id}`.")),
+        [] => Err(format!("{id} has no step{named} that you can retry. See `synod saga show {id}`.")),
         _ => Err(format!("{id} has several steps to retry. Choose one with --step: {}.", names.join(", "))),
     }
 }
@@ -417,6 +410,7 @@ fn select_step<'a>(saga: &'a Saga, wanted: Option<&str>) -> Result<&'a str, Stri
 mod tests {
     use super::*;
     use serde_json::json;
+    use synod_api::sagas::{Intervention, StepState};
 
     fn saga() -> Saga {
         let saga = json!({
@@ -426,6 +420,7 @@ mod tests {
                     "output": "900"},
                 {"name": "ship", "service": "shop", "state": "paused", "after": ["take"], "attempts": 0},
             ],
+            "interventions": [{"command": "retry", "step": "take"}, {"command": "approve", "step": "ship"}],
         });
         serde_json::from_value(saga).expect("a saga")
     }
@@ -442,7 +437,7 @@ mod tests {
     #[test]
     fn one_of_several_steps_must_be_named() {
         let mut saga = saga();
-        saga.steps.iter_mut().for_each(|step| step.state = StepState::Started);
+        saga.interventions.push(Intervention { command: "retry".into(), step: Some("ship".into()) });
         assert!(select_step(&saga, None).expect_err("two").contains("take, ship"));
         assert_eq!(select_step(&saga, Some("ship")), Ok("ship"));
     }

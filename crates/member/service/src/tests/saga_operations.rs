@@ -72,6 +72,53 @@ fn a_stuck_saga_shows_its_order_plan_and_error_and_its_finding_names_it() {
 }
 
 #[test]
+fn a_saga_offers_exactly_the_interventions_that_succeed() {
+    let hold = |undo| {
+        json!({"name": "x", "service": "default", "action": {"ops": []},
+            "compensation": {"ops": [undo]}})
+    };
+    let refused = json!({"name": "y", "service": "default", "action": {"ops": [add("none", 1)]},
+        "pivot": true, "after": ["x"]});
+    let mut waiting = hold(add("seats", 1));
+    waiting["waits-for-person"] = true.into();
+    let mut after_pivot = saga("buy", "", 99)["steps"].take();
+    after_pivot[1]["name"] = "x".into();
+    let cases = [
+        (after_pivot, &["retry", "resolve --done"][..]),
+        (json!([hold(add("none", 1)), refused]), &["retry", "resolve --undone"]),
+        (json!([waiting]), &["cancel", "approve", "refuse"]),
+        (json!([hold(add("seats", 1))]), &[]),
+    ];
+    let requests = [
+        ("resume", "resume", ""),
+        ("cancel", "cancel", ""),
+        ("approve", "steps/x/approve", "{}"),
+        ("refuse", "steps/x/refuse", r#"{"why": "no"}"#),
+        ("skip-wait", "steps/x/skip-wait", ""),
+        ("resolve --done", "steps/x/resolve", r#"{"as": "done"}"#),
+        ("resolve --undone", "steps/x/resolve", r#"{"as": "undone"}"#),
+    ];
+    let offers = |saga: &Value| {
+        let all = saga["interventions"].as_array().into_iter().flatten();
+        Vec::from_iter(all.map(|it| it["command"].as_str().expect("a command").to_owned()))
+    };
+
+    let [root, ann, _] = cluster(|_| {});
+    root.write("default", "seats", "50");
+    for (steps, expected) in cases {
+        let plan = json!({"name": "case", "steps": steps});
+        let own = offers(&run(&ann, plan.clone()));
+        assert!(own.iter().eq(expected.iter().filter(|it| !it.starts_with("resolve"))), "{own:?}");
+        for (command, path, body) in &requests {
+            let saga = run(&root, plan.clone());
+            assert_eq!(offers(&saga), expected);
+            let line = format!("POST /v1/sagas/{}/{path}", saga["saga"].as_str().expect("an id"));
+            assert_eq!(root.status(&line, body) == 200, expected.contains(command), "{command}: {saga}");
+        }
+    }
+}
+
+#[test]
 fn sagas_are_found_by_order_id_by_a_part_of_their_name_and_by_time() {
     let [root, ann, bob] = cluster(|_| {});
     let began = [(&ann, "Buy ticket", "17"), (&bob, "refund", "17"), (&ann, "rebuy", "18")].map(

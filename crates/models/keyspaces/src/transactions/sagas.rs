@@ -443,10 +443,10 @@ fn explain_pause((planned, progress): (&Step, &Progress)) -> Option<String> {
         PauseReason::Planned => format!("{name} waits for approval"),
         PauseReason::Forward { why } => format!(
             "a step was refused ({why}), and the saga is not undone because its pivot may have run: fix the \
-             cause, then resume the step"
+             cause, then retry the step"
         ),
         PauseReason::Backward { why } => {
-            format!("a step could not be compensated ({why}): fix the cause, then resume the step")
+            format!("a step could not be compensated ({why}): fix the cause, then retry the step")
         }
     })
 }

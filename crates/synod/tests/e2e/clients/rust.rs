@@ -208,6 +208,16 @@ async fn sagas_are_listed_approved_and_cancelled() -> Result<()> {
     while client.sagas(&paused).try_collect::<Vec<_>>().await?.len() < 2 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    let by_order = SagaFilter {
+        order_id: Some("approved".into()),
+        name_contains: Some("BON".into()),
+        since: Some(std::time::UNIX_EPOCH),
+        ..SagaFilter::default()
+    };
+    assert_eq!(
+        client.sagas(&by_order).map_ok(|it| it.saga).try_collect::<Vec<_>>().await?,
+        [approved.as_str()]
+    );
     client.approve_saga(&approved, "pay").await?;
     client.cancel_saga(&cancelled).await?;
     assert_eq!(client.wait_for_saga(&approved).await?.state, SagaState::Done);

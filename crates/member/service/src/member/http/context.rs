@@ -1,6 +1,6 @@
 //! The request and the member, as a handler sees them.
 
-use super::error::{bad_request, no_space, unavailable};
+use super::error::{bad_request, conflict, no_space, unavailable};
 use super::route::{Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
 use super::wait::{Halt, Handled, Wait};
 use super::{ApiError, HostCall, HostRoute, Request, Response};
@@ -161,6 +161,17 @@ impl Context<'_, '_> {
     /// Forwards the request to the leader, unless this member leads.
     pub(super) fn require_leader(&self) -> Result<(), Halt> {
         if self.conditions.is_leader { Ok(()) } else { Err(Halt::NotLeader) }
+    }
+
+    /// True if the cluster uses the formats of this release.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.replica.version() >= Versions::SECOND
+    }
+
+    /// Refuses a request that members of the first release would not understand.
+    pub(super) fn require_upgrade(&self, feature: &str) -> Result<(), ApiError> {
+        let why = || format!("{feature} needs a finalized upgrade: see `synod upgrade finalize --help`");
+        if self.is_upgraded() { Ok(()) } else { Err(conflict(ErrorCode::Refused, why())) }
     }
 
     /// Refuses a request for which the cluster has no space, unless it is a retry that has its outcome.

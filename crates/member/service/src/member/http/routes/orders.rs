@@ -22,7 +22,6 @@ use synod_keyspaces::{
 };
 use synod_protocols::NodeId;
 use synod_protocols::commit::AbortReason;
-use synod_replica::Versions;
 
 /// Minimum time for which an order is kept after its end. It outlasts the retries within a client's call,
 /// with the default timeout.
@@ -67,7 +66,7 @@ routes!(
                        age any more, set `i-know-that-retries-run-again` to true";
             return Err(invalid(why).into());
         }
-        require_upgrade(cx, "pruning")?;
+        cx.require_upgrade("pruning")?;
         let from = BASE64_URL_SAFE_NO_PAD.decode(body.after.as_deref().unwrap_or_default());
         let from = Bytes::from(from.map_err(|_| ApiError::malformed("`after` is invalid: send a `next`"))?);
         let older_than = Duration::from_millis(body.older_than_ms);
@@ -130,7 +129,7 @@ pub(super) fn key_of(
         return Err(invalid("the retention of the order is out of range: use 1 minute to 100 years"));
     }
     if retention < Order::DEFAULT_RETENTION {
-        require_upgrade(cx, "a retention below 30 days")?;
+        cx.require_upgrade("a retention below 30 days")?;
     }
     let result = result.as_ref().map(Value::to_string).unwrap_or_default();
     if result.len() > RESULT_BYTES_MAX {
@@ -149,14 +148,14 @@ pub(super) fn key_of(
         None => IdempotencyKey::new(stored_id(cx.user(), id), owned(cx.user_created(), fingerprint)),
     };
     let mut terms = Order::new(retention, result.into());
-    terms.user = is_upgraded(cx).then(|| cx.user().to_owned());
+    terms.user = cx.is_upgraded().then(|| cx.user().to_owned());
     key.order = Some(Box::new(terms));
     Ok(Some(key))
 }
 
 /// Returns an order that [`key_of`] has accepted, for the label of its saga.
 pub(super) fn for_label(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -> Option<SagaOrder> {
-    order.filter(|_| is_upgraded(cx)).map(|order| SagaOrder {
+    order.filter(|_| cx.is_upgraded()).map(|order| SagaOrder {
         id: order.id.clone(),
         retention: order.retention_ms.map_or(Order::DEFAULT_RETENTION, Duration::from_millis),
     })
@@ -176,15 +175,6 @@ pub(super) fn require_room(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -
 pub(super) fn ids_of_all_users(cx: &Context<'_, '_>, id: &str) -> Vec<Bytes> {
     let users = cx.state().users().users().into_iter().chain([String::new()]);
     users.map(|user| stored_id(&user, id)).collect()
-}
-
-fn is_upgraded(cx: &Context<'_, '_>) -> bool {
-    cx.replica.version() >= Versions::SECOND
-}
-
-fn require_upgrade(cx: &Context<'_, '_>, feature: &str) -> Result<(), ApiError> {
-    let why = format!("{feature} needs the formats of this release: finish the upgrade, see `synod status`");
-    if is_upgraded(cx) { Ok(()) } else { Err(unavailable(ErrorCode::Busy, why)) }
 }
 
 /// Returns the fingerprint of an order's first request.

@@ -10,7 +10,6 @@ use synod_keyspaces::Limit;
 use synod_keyspaces::transactions::{HostError, SagaRequest, SagaStatus};
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Intervention, Refusal, Saga, SagaId};
-use synod_replica::Versions;
 
 routes!(
     /// Approve a step
@@ -93,18 +92,7 @@ pub(super) fn permit_decision(cx: &Context<'_, '_>, saga: &SagaStatus, step: &st
     cx.permit_named(Scope::Approval, step)
 }
 
-/// Refuses a request that members of the first release would not understand.
-pub(super) fn require_upgrade(cx: &Context<'_, '_>, feature: &str) -> Result<(), ApiError> {
-    if cx.replica.version() >= Versions::SECOND {
-        return Ok(());
-    }
-    Err(conflict(
-        ErrorCode::Refused,
-        format!("{feature} needs a finalized upgrade: run `synod upgrade finalize`"),
-    ))
-}
-
-fn may_start_sagas(cx: &Context<'_, '_>) -> bool {
+pub(super) fn may_start_sagas(cx: &Context<'_, '_>) -> bool {
     cx.check(|auth, user| auth.check_scope(user, Scope::Sagas, Some(PermissionType::Write))).is_ok()
 }
 
@@ -134,7 +122,7 @@ fn decide(cx: &mut Context<'_, '_>, id: SagaId, saga: &Saga, what: Intervention)
     }
     let place = saga.check(&what).map_err(|refusal| explain(refusal, saga, &what))?;
 
-    let request = match (require_upgrade(cx, "this request"), what.clone()) {
+    let request = match (cx.require_upgrade("this request"), what.clone()) {
         (Ok(()), what) => what,
         // The first release has one record for approvals and retries, which also ends a suspension.
         (_, Intervention::Approve { step, .. }) if saga.steps[place].is_waiting() && !saga.is_suspended => {

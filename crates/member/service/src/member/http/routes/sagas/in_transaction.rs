@@ -8,7 +8,6 @@ use synod_api::transactions::TransactionRequest;
 use synod_auth::PermissionType;
 use synod_keyspaces::IdempotencyKey;
 use synod_protocols::saga::Plan;
-use synod_replica::Versions;
 
 /// Returns the plan of a transaction's saga, if it has one. `key` is that of the transaction.
 pub(in super::super) fn plan_in_transaction(
@@ -25,10 +24,7 @@ pub(in super::super) fn plan_in_transaction(
         let why = "the saga of a transaction has no order of its own: move `order` to the transaction";
         return Err(bad_request(ErrorCode::Order, why).into());
     }
-    if cx.replica.version() < Versions::SECOND {
-        let why = "a saga in a transaction needs a finalized upgrade: see `synod upgrade finalize --help`";
-        return Err(conflict(ErrorCode::Refused, why).into());
-    }
+    cx.require_upgrade("a saga in a transaction")?;
 
     let request = SagaRequest { order: transaction.order.clone(), ..saga.clone() };
     match (plan::of_request(cx, &request, None), key) {

@@ -3,6 +3,7 @@
 mod decisions;
 mod fingerprint;
 mod in_transaction;
+mod interventions;
 mod plan;
 mod status;
 
@@ -357,7 +358,7 @@ pub(super) fn failure(refusal: Refusal) -> ApiError {
         Refusal::TooLate => ApiError::new(
             StatusCode::CONFLICT,
             ErrorCode::TooLate,
-            "the saga is already being compensated, or its pivot has started: resume it, or resolve a step",
+            "the saga is already being compensated, or its pivot has started: retry or resolve a step",
         ),
         Refusal::NotPaused => ApiError::new(
             StatusCode::CONFLICT,

@@ -2,7 +2,6 @@
 
 use super::super::orders;
 use super::super::prelude::*;
-use super::decisions::require_upgrade;
 use crate::member::http::permissions::{Keys, access_of};
 use crate::member::transactions::{registration, service_work, waits};
 use bytes::Bytes;
@@ -112,7 +111,7 @@ fn convert(cx: &Context<'_, '_>, step: &api::Step, first: Option<&str>) -> Resul
 /// Until an upgrade is finalized, a deadline does not limit the approval of an action, as in the first
 /// release.
 fn supported(cx: &Context<'_, '_>, wait: Wait) -> Result<Wait, ApiError> {
-    match (wait, require_upgrade(cx, "a step without an action")) {
+    match (wait, cx.require_upgrade("a step without an action")) {
         (Wait::None | Wait::Person, _) | (_, Ok(())) => Ok(wait),
         (Wait::PersonInTime, Err(_)) => Ok(Wait::Person),
         (_, Err(error)) => Err(error),

@@ -2,7 +2,7 @@
 
 use super::super::orders;
 use super::super::prelude::*;
-use super::{find, is_visible, may_read_all, parse_id, unknown};
+use super::{find, interventions, is_visible, may_read_all, parse_id, unknown};
 use crate::member::http::permissions::denied;
 use crate::member::reads::Reader;
 use crate::member::transactions::waits;
@@ -81,6 +81,7 @@ pub(super) fn in_full(cx: &Context<'_, '_>, id: SagaId) -> Result<Saga, ApiError
     let plan = stored.zip(&saga.steps).map(|(stored, step)| to_json(&planned(stored, &step.service)));
     Ok(Saga {
         plan: plan.collect(),
+        interventions: interventions::possible(cx, &saga),
         history: saga.history.iter().cloned().map(describe_event).collect(),
         ..describe(saga)
     })
