@@ -85,10 +85,18 @@ function findingNotice({ code, severity, group, title, evidence, remedy }, rank)
     notice(
       TONES[severity],
       title,
-      h('p', {}, group > 1 && badge(`group ${group}`), ' ', ...prose(evidence)),
-      h('p', {}, ...prose(remedy)),
+      h('p', {}, group > 1 && badge(`group ${group}`), ' ', ...prose(evidence).map(linked)),
+      h('p', {}, ...prose(remedy).map(linked)),
     ),
   );
+}
+
+/** Links a command that shows sagas to the same view of the console. @param {string|HTMLElement} part */
+function linked(part) {
+  const command =
+    /^synod saga (?:show (?<id>s\d+)|list --state (?<state>\w+)(?: --service (?<service>\S+))?)$/;
+  const filter = typeof part !== 'string' && command.exec(part.textContent)?.groups;
+  return filter ? link(address('sagas', filter), part) : part;
 }
 
 /** @param {Member} member */

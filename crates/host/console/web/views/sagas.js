@@ -1,15 +1,14 @@
 /** Sagas: a search, and one saga with the timeline of its steps and the operator's actions. */
 
-import { change, get } from '../api.js';
+import { get } from '../api.js';
 import { utf8 } from '../bytes.js';
-import { actionButton, cli } from '../dialog.js';
 import { h, s } from '../dom.js';
 import { duration, sentence, time } from '../format.js';
-import { address, isAdministrator, permissions, state } from '../state.js';
+import { interventionButtons, RESTORED } from '../interventions.js';
+import { address, state } from '../state.js';
 import {
   badge,
   card,
-  code,
   empty,
   facts,
   field,
@@ -25,14 +24,12 @@ import {
   tabs,
 } from '../widgets.js';
 
-/** @typedef {{steps:any[], history:any[], [field:string]:any}} Saga */
-/** @typedef {import('../dialog.js').Action} Action */
+/** @typedef {import('../interventions.js').Saga} Saga */
 
 const PAGE = 25;
 /** Maximum number of empty pages that a search passes by itself. */
 const EMPTY_PAGES_MAX = 5;
 const FILTERS = ['', 'stuck', 'open', 'paused', 'done', 'compensated'];
-const RESTORED = 'Steps may have run or been compensated after the backup.';
 /**
  * Tones of the states of sagas and steps, and of events.
  * @type {Record<string, import('../widgets.js').Tone>}
@@ -48,6 +45,7 @@ const TONES = {
   restored: 'warning',
   overdue: 'warning',
   stuck: 'bad',
+  'compensation stuck': 'bad',
   refused: 'bad',
   failed: 'bad',
 };
@@ -56,22 +54,31 @@ const TONES = {
 const stateBadge = (name) => badge(name, TONES[name]);
 /** @param {Saga} saga */
 const endOf = (saga) =>
-  saga['ended-ms'] ?? Math.max(state.cluster['time-ms'], saga.history?.at(-1)['time-ms'] ?? 0);
-const mayControl = () => isAdministrator() || permissions('sagas', 'write').length > 0;
+  saga['ended-ms'] ?? Math.max(state.cluster['time-ms'], saga.history?.at(-1)?.['time-ms'] ?? 0);
 
 /** @type {import('../views.js').View} */
 export function sagas({ id, ...filter }) {
   if (!id) return search(filter);
   /** @type {Saga|undefined} */ let saga;
   return {
-    load: async () => (saga = await get(`/v1/sagas/${encodeURIComponent(id)}`)),
+    load: async () =>
+      (saga = { plan: [], history: [], ...(await get(`/v1/sagas/${encodeURIComponent(id)}`)) }),
     draw: () => (saga ? detail(saga) : [heading(`Saga ${id}`)]),
   };
 }
 
 /** @type {import('../views.js').View} */
-function search({ state: wanted = '', name = '', service = '', user = '', after }) {
-  const filter = { state: wanted, name, service, user };
+function search({ after, ...given }) {
+  const {
+    state: wanted = '',
+    name = '',
+    order = '',
+    service = '',
+    user = '',
+    since = '',
+    until = '',
+  } = given;
+  const filter = { state: wanted, name, order, service, user, since, until };
   /** @type {{sagas:Saga[], next:string}|undefined} */ let page;
   async function load() {
     let found = { sagas: [], next: after },
@@ -79,9 +86,12 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
     do
       found = await get('/v1/sagas', {
         state: wanted,
-        name: utf8(name),
+        'name-contains': utf8(name),
+        'order-id': utf8(order),
         service: utf8(service),
         user: utf8(user),
+        'since-ms': since && String(Date.parse(since)),
+        'until-ms': until && String(Date.parse(until)),
         after: found.next,
         limit: PAGE,
       });
@@ -92,11 +102,12 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
     key: saga.saga,
     cells: [
       link(address('sagas', { id: saga.saga }), `${saga.saga} ${saga.name}`),
+      saga['order-id'],
       stateBadge(saga.stuck ? 'stuck' : saga.state),
       `${saga.steps.filter((step) => step.state === 'done').length} of ${saga.steps.length}`,
       time(saga['began-ms']),
       duration(endOf(saga) - saga['began-ms']),
-      saga.why,
+      saga.why ?? (!saga['ended-ms'] && saga['last-error']?.why),
     ],
   });
   const draw = () => [
@@ -114,9 +125,12 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
           'sagas',
           /^s\d+$/.test(values.name) ? { id: values.name } : { ...filter, ...values },
         )),
-      field({ name: 'name', label: 'Name or id', type: 'search', value: name }),
+      field({ name: 'order', label: 'Order id', type: 'search', value: order }),
+      field({ name: 'name', label: 'Part of the name, or id', type: 'search', value: name }),
       field({ name: 'service', label: 'Service', type: 'search', value: service }),
       field({ name: 'user', label: 'Started by', type: 'search', value: user }),
+      field({ name: 'since', label: 'Began since', type: 'datetime-local', value: since }),
+      field({ name: 'until', label: 'Began before', type: 'datetime-local', value: until }),
       h('button', {}, 'Search'),
     ),
     page &&
@@ -124,7 +138,10 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
         ? card(
             'Newest first',
             [],
-            table(['Saga', 'State', 'Steps done', 'Began', 'Duration', 'Reason'], page.sagas.map(line)),
+            table(
+              ['Saga', 'Order', 'State', 'Steps done', 'Began', 'Duration', 'Reason'],
+              page.sagas.map(line),
+            ),
           )
         : empty(
             'No sagas found',
@@ -141,33 +158,19 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
 
 /** @param {Saga} saga */
 function detail(saga) {
-  const { saga: id, name, stuck, restored, why, user, 'began-ms': began } = saga;
-  const event = (
-    /** @type {any} */ { event, step, attempt, status, user, why, 'time-ms': ms },
-    /** @type {number} */ i,
-  ) => ({
+  const { saga: id, name, stuck, restored, why, user, 'began-ms': began, 'last-error': error } = saga;
+  const event = (/** @type {any} */ it, /** @type {number} */ i) => ({
     key: String(i),
     cells: [
-      `+${duration(ms - began)}`,
-      step,
-      stateBadge(event),
-      [attempt && `attempt ${attempt}`, status && `HTTP ${status}`, user && `by ${user}`, why]
-        .filter(Boolean)
-        .join(' · '),
+      `+${duration(it['time-ms'] - began)}`,
+      it.step,
+      // Only the pause after a refusal has a reason.
+      stateBadge(it.event === 'paused' && it.why ? 'stuck' : it.event),
+      eventDetails(it),
     ],
   });
-  const mayCancel =
-    mayControl() &&
-    !saga['ended-ms'] &&
-    (!stuck || restored) &&
-    !saga.history.some(({ event }) => event === 'compensating');
   return [
-    heading(
-      `${id} ${name}`,
-      link('#sagas', 'All sagas'),
-      restored && mayControl() && actionButton('Resume the saga', () => continuation(id)),
-      mayCancel && actionButton('Cancel the saga', () => cancellation(id, restored)),
-    ),
+    heading(`${id} ${name}`, link('#sagas', 'All sagas'), ...interventionButtons(saga)),
     restored && notice('bad', 'This saga is paused after a restore.', RESTORED),
     stuck &&
       !restored &&
@@ -180,7 +183,14 @@ function detail(saga) {
       'Steps',
       [h('span', { id: 'saga-state' }, stateBadge(stuck ? 'stuck' : saga.state))],
       why && h('p', {}, sentence(why)),
-      facts({ Began: time(began), Duration: duration(endOf(saga) - began), 'Started by': user }),
+      facts({
+        Order: saga['order-id'],
+        Began: time(began),
+        Ended: saga['ended-ms'] && time(saga['ended-ms']),
+        Duration: duration(endOf(saga) - began),
+        'Started by': user,
+        'Last error': error && `${time(error['time-ms'])} · ${error.step} · ${eventDetails(error)}`,
+      }),
       table(
         ['Step', 'State', 'Timeline', 'Actions'],
         saga.steps.map((step) => stepRow(saga, step)),
@@ -189,38 +199,54 @@ function detail(saga) {
     card(
       'History',
       [],
-      table(['Time', 'Step', 'Event', 'Details'], saga.history.map(event)),
-      note('Of a long series of attempts, only some are kept.'),
+      saga.history.length > 0 && table(['Time', 'Step', 'Event', 'Details'], saga.history.map(event)),
+      note(
+        saga.history.length
+          ? 'Of a long series of attempts, only some are kept.'
+          : 'The plan and the history have expired.',
+      ),
     ),
   ];
 }
+
+/** Returns a step's state in the words of `synod saga show`. @param {any} step */
+const stepState = (step) => (!step.stuck ? step.state : step.compensating ? 'compensation stuck' : 'stuck');
+
+/** @param {any} event */
+const eventDetails = ({ attempt, status, user, why }) =>
+  [attempt && `attempt ${attempt}`, status && `HTTP ${status}`, user && `by ${user}`, why]
+    .filter(Boolean)
+    .join(' · ');
+
+/** @param {string} title @param {unknown} value */
+const folded = (title, value) =>
+  h('details', { key: title }, h('summary', {}, title), h('pre', {}, JSON.stringify(value, null, 2)));
 
 /** @param {Saga} saga @param {any} step */
 function stepRow(saga, step) {
   const isOpen = !saga['ended-ms'] && ['started', 'undoing', 'paused'].includes(step.state);
   const events = saga.history.filter((event) => event.step === step.name);
-  const hasStarted = events.some(({ event }) => event === 'started');
-  const verb = hasStarted || step.attempts || step.state !== 'paused' ? 'Retry' : 'Approve';
+  const planned = saga.plan.find(({ name }) => name === step.name);
   return {
     key: step.name,
     cells: [
-      h('div', {}, h('strong', {}, step.name), muted(` at ${step.service}`)),
-      stateBadge(step.state),
       h(
         'div',
         {},
-        timeline(saga, events, isOpen, step.state),
+        h('strong', {}, step.name),
+        muted(`${step.service && ` at ${step.service}`}${planned?.pivot ? ', pivot' : ''}`),
+      ),
+      stateBadge(stepState(step)),
+      h(
+        'div',
+        {},
+        timeline(saga, events, isOpen, stepState(step)),
         step.error &&
           h('div', {}, muted(`${step.attempts ? `Attempt ${step.attempts}: ` : ''}${step.error}`)),
-        step.output &&
-          step.output.length !== 0 &&
-          h('details', {}, h('summary', {}, 'Output'), code(JSON.stringify(step.output))),
+        planned && folded('Plan and inputs', planned),
+        step.output && step.output.length !== 0 && folded('Output', step.output),
       ),
-      isOpen &&
-        row(
-          mayControl() && !saga.restored && actionButton(verb, () => resumption(saga.saga, step.name, verb)),
-          isAdministrator() && hasStarted && actionButton('Resolve', () => resolution(saga.saga, step.name)),
-        ),
+      row(...interventionButtons(saga, step.name)),
     ],
   };
 }
@@ -246,85 +272,4 @@ function timeline(saga, events, isOpen, name) {
       }),
     ...failures.map((event) => s('text', { x: at(event['time-ms']), y: 10 }, '✕')),
   );
-}
-
-/** @param {string} id @returns {Action} */
-const continuation = (id) => ({
-  title: `Resume ${id}?`,
-  verb: 'Resume',
-  isDestructive: true,
-  done: 'The saga is resumed.',
-  consequence: `${RESTORED} Let the saga go forward only if no service has compensated one of its steps.`,
-  command: () => cli('saga resume', [id]),
-  run: () => change(`/v1/sagas/${id}/resume`),
-});
-
-/** @param {string} id @param {boolean} isRestored @returns {Action} */
-const cancellation = (id, isRestored) => ({
-  title: `Cancel ${id}?`,
-  verb: 'Compensate',
-  isDestructive: true,
-  done: 'The saga is being compensated.',
-  consequence: isRestored
-    ? `${RESTORED} So all steps before the pivot are compensated. ` +
-      'Cancel the saga only if no service has executed its pivot, which cannot be compensated.'
-    : 'No further step begins, and all steps so far are compensated. ' +
-      'This is refused after the pivot has started.',
-  command: () => cli('saga cancel', [id]),
-  run: () => change(`/v1/sagas/${id}/cancel`),
-});
-
-/** @param {string} id @param {string} step @param {string} verb @returns {Action} */
-const resumption = (id, step, verb) => ({
-  title: `${verb} the step ${step}?`,
-  verb,
-  done: 'The step continues.',
-  consequence: 'Its request is sent to the service now.',
-  command: () => cli(`saga ${verb.toLowerCase()}`, [id], { step }),
-  run: () => change(`/v1/sagas/${id}/steps/${encodeURIComponent(step)}/resume`),
-});
-
-/** @param {string} id @param {string} step @returns {Action} */
-const resolution = (id, step) => ({
-  title: `Resolve the step ${step}?`,
-  verb: 'Resolve',
-  confirmation: id,
-  done: 'The step is resolved.',
-  consequence:
-    'The step ends without its service. ' +
-    'Synod cannot check your answer, and a wrong one loses or repeats work. ' +
-    'Look at the service’s data first, and make sure that it executes no late request.',
-  fields: [
-    {
-      name: 'as',
-      label: 'At the service, the step',
-      required: true,
-      choices: {
-        '': 'Choose…',
-        done: 'has taken effect: continue',
-        undone: 'has no effect: compensate the others',
-      },
-    },
-    { name: 'output', label: 'Its output as JSON, if it has taken effect and later steps need one' },
-  ],
-  command: ({ as, output }) =>
-    cli('saga resolve', [id], {
-      step,
-      done: as === 'done',
-      undone: as === 'undone',
-      output: as === 'done' && output,
-    }),
-  run: ({ as, output }) =>
-    change(`/v1/sagas/${id}/steps/${encodeURIComponent(step)}/resolve`, {
-      as,
-      output: as === 'done' && output ? parsed(output) : undefined,
-    }),
-});
-
-/** Parses JSON, and refuses numbers that would lose digits. @param {string} text */
-function parsed(text) {
-  const value = JSON.parse(text);
-  if (/[\d.]{16}/.test(text.replace(/"(?:[^"\\]|\\.)*"/g, '')))
-    throw new Error('A number has more than 15 digits. Use the command instead.');
-  return value;
 }

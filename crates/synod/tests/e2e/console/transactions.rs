@@ -50,6 +50,39 @@ fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
 }
 
 #[test]
+fn a_finding_leads_to_a_stuck_compensation_whose_retry_reports_its_result() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    let plan = "name = 'booking'\n[[step]]\nname = 'hold'\nservice = 'default'\naction = 'put seat ann'\n\
+        compensation = 'add refunds 1'\n[[step]]\nname = 'pay'\nservice = 'default'\nafter = ['hold']\n\
+        pivot = true\naction = 'add nobody -1'";
+    std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
+    cluster.synod("saga run saga.toml --order-id order-4711");
+    let mut page = cluster.open(&browser, 0, "root");
+    go(&mut page, "sagas?order=order-4711&name=BOOK&since=2020-01-01T00:00");
+    shows(&mut page, "[data-column=Order]", "order-4711");
+    go(&mut page, "cluster");
+    shows(&mut page, "[data-finding=saga-stuck] a", "synod saga show s1");
+    page.click("[data-finding=saga-stuck] a");
+    shows(&mut page, "[data-row=hold] .badge", "compensation stuck");
+    shows(&mut page, "[data-row=hold] pre", "refunds");
+    assert_eq!(count(&mut page, "#view button"), 2, "only Retry and Resolve");
+
+    press(&mut page, "[data-row=hold]", "Resolve");
+    assert_eq!(count(&mut page, "dialog option[value=done]"), 0);
+    press(&mut page, "dialog", "Cancel");
+    press(&mut page, "[data-row=hold]", "Retry");
+    page.click("dialog [type=submit]");
+    shows(&mut page, "dialog", "The compensation has failed again.");
+    press(&mut page, "dialog", "Close");
+
+    cluster.synod("put refunds 0 --keyspace default");
+    press(&mut page, "[data-row=hold]", "Retry");
+    submit(&mut page, &[]);
+    shows(&mut page, "#saga-state", "compensated");
+}
+
+#[test]
 fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
     let browser = Browser::start();
     let cluster = Cluster::start(3);
@@ -84,6 +117,7 @@ fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follow
     press(&mut page, "", "Log out");
     log_in(&mut page, "root", PASSWORD);
     press(&mut page, "[data-row=ship]", "Resolve");
+    assert_eq!(count(&mut page, "dialog option[value=undone]"), 0, "the pivot is done");
     fill(&mut page, "dialog", &[("as", "done")]);
     shows(&mut page, "dialog", "synod saga resolve s1 --step ship --done");
     assert_eq!(count(&mut page, "dialog [type=submit]:disabled"), 1, "it asks first");
