@@ -9,7 +9,7 @@ use rcgen::{
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -44,6 +44,9 @@ If the directory already has a CA, the command only adds certificates:
   synod cert --out certs --host n4.example --member n4
   synod cert --out certs --client alice
 
+Replace a certificate before it expires. It keeps its names, and gets a new key:
+  synod cert --out certs --renew alice
+
 docs/how-to/security.md explains the options, and what they protect from.";
 
 /// Common name of the authority. Certificates name their issuer by it.
@@ -52,6 +55,8 @@ const AUTHORITY: &str = "Synod authority";
 const AUTHORITY_DAYS: u32 = 3650;
 /// Time before now at which certificates become valid, because clocks differ.
 const VALID_BEFORE: Duration = Duration::from_secs(3600);
+/// Extensions of the files of a key and of its certificate.
+const EXTENSIONS: [&str; 2] = ["key", "pem"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Options of `synod cert`.
@@ -69,6 +74,9 @@ pub struct Cert {
     /// Common name of a client certificate to create [default: `client`, if the CA is new]
     #[arg(long, value_name = "NAME")]
     pub client: Option<String>,
+    /// Replace NAME.pem and NAME.key by a new certificate with the same common name and hosts
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["hosts", "member", "client"])]
+    pub renew: Option<String>,
     /// Days until the certificates expire
     #[arg(long, value_name = "NUMBER", default_value_t = 365,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
@@ -76,6 +84,9 @@ pub struct Cert {
 }
 
 pub fn run(options: &Cert) -> Done {
+    if let Some(name) = &options.renew {
+        return renew(options, name);
+    }
     let authority = options.out.join("ca.key");
     let is_new = !authority.exists();
     let client = options.client.clone().or_else(|| is_new.then(|| "client".to_owned()));
@@ -98,7 +109,8 @@ pub fn run(options: &Cert) -> Done {
     let mut files = files.chain(is_new.then(|| "ca.pem".to_owned())).map(|name| options.out.join(name));
     if let Some(existing) = files.find(|path| path.exists()) {
         return Err(Failure::Usage(format!(
-            "{} exists already. Nothing was changed. Choose another name, or another folder with --out.",
+            "{} exists already. Nothing was changed. To replace a certificate, use --renew. For a new one, choose \
+             another name, or another folder with --out.",
             existing.display()
         )));
     }
@@ -137,31 +149,13 @@ fn create(options: &Cert, is_new: bool, member: Option<&str>, client: Option<&st
             save(&options.out, "ca", &certificate, &key).map_err(unusable)?;
             Issuer::new(params, key)
         }
-        false => {
-            let path = options.out.join("ca.key");
-            let text = synod_text_file::read(&path)
-                .map_err(|error| Failure::Usage(format!("Cannot read {}: {error}.", path.display())))?;
-            let key = KeyPair::from_pem(&text).map_err(|_| {
-                Failure::Usage(format!("{} is not a key that `synod cert` has created.", path.display()))
-            })?;
-            Issuer::new(authority()?, key)
+        false => read_authority(&options.out)?,
+    };
+    for (name, hosts) in [(member, &options.hosts[..]), (client, &[])] {
+        if let Some(name) = name {
+            let (certificate, key) = issue(&issuer, name, hosts, options.days)?;
+            save(&options.out, name, &certificate, &key).map_err(unusable)?;
         }
-    };
-    let issue = |name: &str, hosts: &[String], purposes: &[ExtendedKeyUsagePurpose]| {
-        let key = new_key()?;
-        let mut params = named(name, hosts, options.days)?;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = purposes.to_vec();
-        let certificate = params.signed_by(&key, &issuer).map_err(failed)?;
-        save(&options.out, name, &certificate, &key).map_err(unusable)
-    };
-    if let Some(member) = member {
-        // Members are clients too: of each other, and of other clusters.
-        let purposes = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        issue(member, &options.hosts, &purposes)?;
-    }
-    if let Some(client) = client {
-        issue(client, &[], &[ExtendedKeyUsagePurpose::ClientAuth])?;
     }
     for (name, purpose) in [(is_new.then_some("ca"), "authority"), (member, "members"), (client, "client")] {
         if let Some(name) = name {
@@ -175,6 +169,74 @@ fn create(options: &Cert, is_new: bool, member: Option<&str>, client: Option<&st
         println!("Keep ca.key secret, away from the members: whoever has it can create certificates.");
     }
     Ok(())
+}
+
+/// Replaces a certificate and its key. A member that reads them in between keeps its old pair.
+fn renew(options: &Cert, name: &str) -> Done {
+    check_name(name)?;
+    let file = |name: &str, extension: &str| options.out.join(format!("{name}.{extension}"));
+    let old = synod_tls::certificate_names(&file(name, "pem"))
+        .map_err(|error| Failure::Usage(format!("Nothing was renewed: {error}.")))?;
+    let (certificate, key) =
+        issue(&read_authority(&options.out)?, &old.common_name, &old.hosts, options.days)?;
+
+    // No certificate has a name that begins with a dot.
+    let draft = format!(".{name}");
+    let replace = || {
+        // An interrupted renewal may have left these files.
+        EXTENSIONS.iter().for_each(|extension| _ = fs::remove_file(file(&draft, extension)));
+        save(&options.out, &draft, &certificate, &key)?;
+        for extension in EXTENSIONS {
+            keep_access(&file(name, extension), &file(&draft, extension))?;
+        }
+        for extension in EXTENSIONS {
+            fs::rename(file(&draft, extension), file(name, extension))?;
+        }
+        fs::File::open(&options.out)?.sync_all()
+    };
+    replace()
+        .map_err(|error| Failure::Usage(format!("Cannot write to {}: {error}.", options.out.display())))?;
+    println!(
+        "{}  renewed for {} days, with its new key {name}.key\nThe old certificate stays valid until it expires \
+         or is revoked. Its serial number is {}.",
+        file(name, "pem").display(),
+        options.days,
+        old.serial
+    );
+    Ok(())
+}
+
+/// Gives a new file the owner and the mode of the one that it replaces, so that the same program can read it.
+fn keep_access(old: &Path, new: &Path) -> io::Result<()> {
+    let Ok(old) = fs::metadata(old) else { return Ok(()) };
+    chown(new, Some(old.uid()), Some(old.gid()))?;
+    fs::set_permissions(new, old.permissions())
+}
+
+fn read_authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let path = directory.join("ca.key");
+    let text = synod_text_file::read(&path)
+        .map_err(|error| Failure::Usage(format!("Cannot read {}: {error}.", path.display())))?;
+    let key = KeyPair::from_pem(&text).map_err(|_| {
+        Failure::Usage(format!("{} is not a key that `synod cert` has created.", path.display()))
+    })?;
+    Ok(Issuer::new(authority()?, key))
+}
+
+/// Creates the certificate of a member, or without hosts, of a client.
+fn issue(
+    issuer: &Issuer<'_, KeyPair>,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+) -> Result<(Certificate, KeyPair), Failure> {
+    let key = new_key()?;
+    let mut params = named(name, hosts, days)?;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    // Members are clients too: of each other, and of other clusters.
+    let server = (!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth);
+    params.extended_key_usages = server.into_iter().chain([ExtendedKeyUsagePurpose::ClientAuth]).collect();
+    Ok((params.signed_by(&key, issuer).map_err(failed)?, key))
 }
 
 /// Returns the description of the authority. It is always the same, so that the key alone can issue more

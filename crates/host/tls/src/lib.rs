@@ -34,7 +34,7 @@ mod unsupported;
 
 #[cfg(feature = "client")]
 pub use client::{Client, ClientFiles, Identity, Protocol, dial, open};
-pub use files::{authority_validity, chain_validity};
+pub use files::{CertificateNames, authority_validity, certificate_names, chain_validity};
 pub use options::{Security, TlsVersion};
 pub use peers::PeerTls;
 pub use port::{Accepting, PortTls, accept, client_port};

@@ -243,6 +243,28 @@ fn errors_say_which_tls_option_is_wrong() {
 }
 
 #[test]
+fn renewed_certificates_keep_their_user_and_their_hosts() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let folder = folder.path();
+    assert_eq!(synod(folder, &["cert", "--host", "127.0.0.1", "--host", "::1", "--host", "n1.example"]).0, 0);
+    for name in ["member", "client"] {
+        let names =
+            || synod_tls::certificate_names(&folder.join(format!("certs/{name}.pem"))).expect("names");
+        let old = names();
+        assert_eq!(synod(folder, &["cert", "--renew", name]).0, 0);
+        let new = names();
+        assert_eq!((new.common_name.as_str(), new.hosts), (name, old.hosts));
+        assert_ne!(new.serial, old.serial);
+    }
+    for name in ["ca", "nobody"] {
+        assert_eq!(synod(folder, &["cert", "--renew", name]).0, 2, "{name}");
+    }
+    assert_eq!(std::fs::read_dir(folder.join("certs")).expect("a directory").count(), 6);
+    // This writes a key through mTLS.
+    start(folder, "renewed", required(folder), &IDENTITY);
+}
+
+#[test]
 fn certificates_are_never_overwritten_and_keys_belong_to_their_owner() {
     let folder = tempfile::tempdir().expect("a directory");
     let folder = folder.path();
