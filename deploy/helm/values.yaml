@@ -46,7 +46,8 @@ agent:
 
 storage: { size: 10Gi, className: "" }
 # Scheduled backups, on a second volume of each member. Kubernetes cannot add that volume later.
-backups: { enabled: false, interval: 1h, keep: 24, size: 50Gi, className: "" }
+# `recipients` are public keys from `age-keygen`, to which these and `synod snapshot save` in a pod encrypt.
+backups: { enabled: false, interval: 1h, keep: 24, recipients: [], size: 50Gi, className: "" }
 
 resources:
   requests: { cpu: 250m, memory: 1Gi }

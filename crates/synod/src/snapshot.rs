@@ -1,5 +1,9 @@
 //! `synod snapshot`: saves, lists, checks and restores backups.
 
+mod input;
+
+pub use input::Decryption;
+
 use crate::common::arguments::{Cluster, protocol};
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc::{self, CallError, NoAnswer, Status, UNAVAILABLE, authenticate};
@@ -9,14 +13,14 @@ use crate::recover::{Revisions, start_command};
 use clap::{Args, Subcommand};
 use http::HeaderValue;
 use serde_json::{Value, json};
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, IsTerminal, Seek, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File, Permissions};
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use synod_replica::identity::shell_word;
-use synod_server::{Error, Founders, MemberAddress, SnapshotInfo};
+use synod_server::{BackupWriter, Error, Founders, MemberAddress, Recipients, SnapshotInfo};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -35,8 +39,9 @@ Examples:
   synod snapshot restore monday.snapshot --data-dir all --initial-cluster \\
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
-A snapshot contains all data of the cluster, except for the credentials of
-external participants. See docs/how-to/backup.md.";
+A snapshot contains all data of the cluster, except for some credentials. To
+encrypt it, save it with --recipient, and read it with --identity.
+See docs/how-to/backup.md.";
 
 /// The name that stands for standard input or output.
 const STREAM: &str = "-";
@@ -62,6 +67,12 @@ pub struct SnapshotSave {
     /// Verify and copy this file, such as a scheduled backup, instead of asking the cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["allow_stale", "without_group"])]
     pub from: Option<PathBuf>,
+    /// Encrypt the backup to this public key from `age-keygen`; can be repeated. An encrypted --from is copied
+    /// as it is
+    #[arg(long = "recipient", value_name = "KEY", env = "SYNOD_BACKUP_RECIPIENT", value_delimiter = ',')]
+    pub recipients: Vec<String>,
+    #[command(flatten)]
+    pub decryption: Decryption,
     /// Accept the data of a member without a quorum, which may lack acknowledged writes
     #[arg(long)]
     pub allow_stale: bool,
@@ -75,7 +86,7 @@ pub struct SnapshotSave {
 /// Options of `synod snapshot list`.
 #[derive(Args, Debug)]
 pub struct SnapshotList {
-    /// Directory with files whose names end with .snapshot
+    /// Directory with files whose names end with .snapshot or .snapshot.age
     pub directory: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
@@ -87,6 +98,8 @@ pub struct SnapshotList {
 pub struct SnapshotStatus {
     /// Snapshot file, or - for standard input
     pub file: PathBuf,
+    #[command(flatten)]
+    pub decryption: Decryption,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -97,6 +110,8 @@ pub struct SnapshotStatus {
 pub struct SnapshotRestore {
     /// Snapshot file, or - for standard input
     pub file: PathBuf,
+    #[command(flatten)]
+    pub decryption: Decryption,
     /// New data directory. With --initial-cluster, it contains one for each member
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
@@ -127,12 +142,16 @@ pub fn run(command: &SnapshotCommand) -> Done {
     match command {
         SnapshotCommand::Save(options) if options.file == Path::new(STREAM) => save_to_output(options),
         SnapshotCommand::Save(options) => {
-            show(&options.file, &save(options, &options.file)?, options.cluster.json);
+            match save(options, &options.file)? {
+                Some(info) => show(&options.file, &info, options.cluster.json),
+                None if options.cluster.json => println!("{}", json!({"verified": false})),
+                None => {}
+            }
             Ok(())
         }
         SnapshotCommand::List(options) => list(options),
         SnapshotCommand::Status(options) => {
-            let info = with_file(&options.file, |file| synod_server::verify_snapshot(file).map_err(failure))?;
+            let info = options.decryption.with_plain(&options.file, verify)?;
             show(&options.file, &info, options.json);
             Ok(())
         }
@@ -149,20 +168,7 @@ fn scratch() -> Result<(TempDir, PathBuf), Failure> {
     Ok((directory, path))
 }
 
-/// Calls `read` with a snapshot file, which is a temporary one for standard input.
-pub fn with_file<T>(file: &Path, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
-    if file != Path::new(STREAM) {
-        return read(file);
-    }
-    let (_directory, path) = scratch()?;
-    let copied = File::create(&path).and_then(|mut copy| io::copy(&mut io::stdin().lock(), &mut copy));
-    copied.map_err(|error| {
-        Failure::Storage(format!("Cannot copy the input to {}: {error}.", path.display()))
-    })?;
-    read(&path)
-}
-
-/// Writes nothing unless the snapshot is intact.
+/// Writes nothing unless the snapshot is intact, as far as [`save`] can tell.
 fn save_to_output(options: &SnapshotSave) -> Done {
     let mut output = io::stdout().lock();
     if output.is_terminal() || options.cluster.json {
@@ -174,8 +180,10 @@ fn save_to_output(options: &SnapshotSave) -> Done {
     let copied =
         File::open(&path).and_then(|mut file| io::copy(&mut file, &mut output)).and_then(|_| output.flush());
     copied.map_err(|error| Failure::Storage(format!("Cannot write the output: {error}.")))?;
-    eprintln!("{}", summary(Path::new("The snapshot"), &info));
-    maybe_warn_stale(&info);
+    if let Some(info) = info {
+        eprintln!("{}", summary(Path::new("The snapshot"), &info));
+        maybe_warn_stale(&info);
+    }
     Ok(())
 }
 
@@ -185,7 +193,7 @@ fn list(SnapshotList { directory, json }: &SnapshotList) -> Done {
     for entry in fs::read_dir(directory).map_err(unread)? {
         let path = entry.map_err(unread)?.path();
         // A member may delete an old backup at any time.
-        if path.extension().is_some_and(|extension| extension == "snapshot")
+        if [".snapshot", ".snapshot.age"].iter().any(|end| path.to_string_lossy().ends_with(end))
             && let Ok(modified) = fs::metadata(&path).and_then(|it| it.modified())
         {
             files.push((modified, path.display().to_string()));
@@ -219,39 +227,84 @@ impl Drop for Unfinished {
     }
 }
 
-fn save(options: &SnapshotSave, path: &Path) -> Result<SnapshotInfo, Failure> {
+impl Unfinished {
+    /// Begins the file again. Another attempt or an interrupted command may have left one, which could belong
+    /// to somebody else.
+    fn begin(&self, recipients: &Recipients) -> Result<BackupWriter<'_>, Failure> {
+        let _ = fs::remove_file(&self.0);
+        BackupWriter::create(&self.0, recipients).map_err(|error| self.unwritten(error))
+    }
+
+    fn unwritten(&self, error: io::Error) -> Failure {
+        Failure::Storage(format!("Cannot write {}: {error}.", self.0.display()))
+    }
+}
+
+/// Returns no description for the copy of an encrypted file without its identity.
+fn save(options: &SnapshotSave, path: &Path) -> Result<Option<SnapshotInfo>, Failure> {
+    let recipients = Recipients::parse(&options.recipients)
+        .map_err(|why| Failure::Usage(format!("--recipient: {why}.")))?;
     if path.exists() {
         return Err(Failure::Usage(format!("{} exists already: choose another name.", path.display())));
     }
     let part = Unfinished(PathBuf::from(format!("{}.part", path.display())));
-    let unwritten =
-        |error: io::Error| Failure::Storage(format!("Cannot write {}: {error}.", part.0.display()));
-    // Left over from an interrupted command.
-    let _ = fs::remove_file(&part.0);
-    // The snapshot contains passwords. An existing file could belong to somebody else.
-    let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part.0);
-    let mut file = file.map_err(unwritten)?;
     let info = match &options.from {
-        Some(source) => {
-            let unread = |error| Failure::Storage(format!("Cannot read {}: {error}.", source.display()));
-            let mut source = File::open(source).map_err(unread)?;
-            io::copy(&mut source, &mut file).and_then(|_| file.sync_all()).map_err(unwritten)?;
-            synod_server::verify_snapshot(&part.0).map_err(failure)?
+        Some(source) if synod_server::is_encrypted(source) => {
+            copy_encrypted(source, &part, &options.decryption)?
         }
-        None => block_on(fetch(options, &mut file, &part.0, unwritten))?,
+        Some(source) => Some(finish(copy(source, &part, &recipients)?, &recipients)?.map_err(failure)?),
+        None => Some(block_on(fetch(options, &part, &recipients))?),
     };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let renamed = fs::rename(&part.0, path).and_then(|()| File::open(directory)?.sync_all());
-    renamed.map_err(unwritten)?;
+    renamed.map_err(|error| part.unwritten(error))?;
     Ok(info)
 }
 
-/// Writes and verifies the snapshot of the first member that sends an intact one. `path` names the `file`.
+fn copy<'a>(
+    source: &Path,
+    part: &'a Unfinished,
+    recipients: &Recipients,
+) -> Result<BackupWriter<'a>, Failure> {
+    let unread = |error| Failure::Storage(format!("Cannot read {}: {error}.", source.display()));
+    let mut source = File::open(source).map_err(unread)?;
+    let mut writer = part.begin(recipients)?;
+    io::copy(&mut source, &mut writer).map_err(|error| part.unwritten(error))?;
+    Ok(writer)
+}
+
+/// Copies a file as it is. That needs no identity, because a member's machine should not have one.
+fn copy_encrypted(
+    source: &Path,
+    part: &Unfinished,
+    decryption: &Decryption,
+) -> Result<Option<SnapshotInfo>, Failure> {
+    copy(source, part, &Recipients::default())?;
+    File::open(&part.0).and_then(|file| file.sync_all()).map_err(|error| part.unwritten(error))?;
+    if decryption.identity.is_none() {
+        eprintln!(
+            "The copy is encrypted like its source. It was not verified, because that needs --identity."
+        );
+        return Ok(None);
+    }
+    decryption.with_plain(&part.0, verify).map(Some)
+}
+
+/// Completes and verifies a file. Only an encrypted one needs a temporary directory.
+fn finish(writer: BackupWriter<'_>, recipients: &Recipients) -> Result<Result<SnapshotInfo, Error>, Failure> {
+    let (_directory, plain) = (!recipients.is_empty()).then(scratch).transpose()?.unzip();
+    Ok(writer.finish(&plain.unwrap_or_default()))
+}
+
+fn verify(file: &Path) -> Result<SnapshotInfo, Failure> {
+    synod_server::verify_snapshot(file).map_err(failure)
+}
+
+/// Writes and verifies the snapshot of the first member that sends an intact one.
 async fn fetch(
     SnapshotSave { cluster, allow_stale, without_group, .. }: &SnapshotSave,
-    file: &mut File,
-    path: &Path,
-    unwritten: impl Fn(io::Error) -> Failure,
+    part: &Unfinished,
+    recipients: &Recipients,
 ) -> Result<SnapshotInfo, Failure> {
     let token = if *allow_stale {
         // A new token would need a quorum.
@@ -266,30 +319,26 @@ async fn fetch(
     let mut is_damaged = false;
     let mut targets = grpc::Targets::new(cluster.endpoints());
     while let Some(endpoint) = &targets.next().await {
-        // Discard what another member sent before it failed.
-        file.set_len(0).and_then(|()| file.rewind()).map_err(&unwritten)?;
+        let mut file = part.begin(recipients)?;
         let mut written = Ok(());
         let fetched =
-            fetch_from(endpoint, &request, token.clone(), cluster.timeout, file, &mut written).await;
-        written.map_err(&unwritten)?;
+            fetch_from(endpoint, &request, token.clone(), cluster.timeout, &mut file, &mut written).await;
+        written.map_err(|error| part.unwritten(error))?;
         match fetched {
-            Ok(Ok(())) => {
-                file.sync_all().map_err(&unwritten)?;
-                match synod_server::verify_snapshot(path) {
-                    Err(Error::Snapshot { why, .. }) => {
-                        eprintln!("The snapshot from {endpoint} {why}.");
-                        is_damaged = true;
-                    }
-                    Ok(info) if info.is_stale && !allow_stale => {
-                        let message = format!(
-                            "{endpoint} has no quorum, so its data may lack acknowledged writes. To save it \
-                             nevertheless, add --allow-stale"
-                        );
-                        refused = Some(CallError::Refused { code: UNAVAILABLE, message });
-                    }
-                    verified => return verified.map_err(failure),
+            Ok(Ok(())) => match finish(file, recipients)? {
+                Err(Error::Snapshot { why, .. }) => {
+                    eprintln!("The snapshot from {endpoint} {why}.");
+                    is_damaged = true;
                 }
-            }
+                Ok(info) if info.is_stale && !allow_stale => {
+                    let message = format!(
+                        "{endpoint} has no quorum, so its data may lack acknowledged writes. To save it \
+                             nevertheless, add --allow-stale"
+                    );
+                    refused = Some(CallError::Refused { code: UNAVAILABLE, message });
+                }
+                verified => return verified.map_err(failure),
+            },
             Ok(Err((_, message))) if targets.follow(endpoint, &message) => {
                 tried.push((endpoint.clone(), message))
             }
@@ -313,7 +362,7 @@ async fn fetch_from(
     request: &SnapshotRequest,
     token: Option<HeaderValue>,
     wait: Duration,
-    file: &mut File,
+    file: &mut BackupWriter<'_>,
     written: &mut io::Result<()>,
 ) -> Result<Result<(), Status>, NoAnswer> {
     let no_connection = |_| format!("no connection within {wait:?}");
@@ -353,7 +402,7 @@ fn restore(options: &SnapshotRestore) -> Done {
     let members = initial_cluster.as_ref().map(InitialCluster::members);
     let founders = members.as_deref().map_or(Founders::One(member), Founders::All);
     let Created { cluster, cluster_id, protocol, revision, left, snapshot } =
-        with_file(&options.file, |file| create(options, file, founders))?;
+        options.decryption.with_plain(&options.file, |file| create(options, file, founders))?;
     let command = members.is_none().then(|| start_command(data_dir, member, &cluster, &protocol));
     let directories: Vec<String> = match &members {
         Some(members) => {

@@ -105,6 +105,9 @@ spec:
             - { name: SYNOD_BACKUP_INTERVAL, value: {{ quote .Values.backups.interval }} }
             - { name: SYNOD_BACKUP_KEEP, value: {{ include "synod.string" .Values.backups.keep }} }
             {{- end }}
+            {{- with .Values.backups.recipients }}
+            - { name: SYNOD_BACKUP_RECIPIENT, value: {{ join "," . | quote }} }
+            {{- end }}
             {{- range $variable, $value := .Values.env }}
             - { name: {{ $variable }}, value: {{ include "synod.string" $value }} }
             {{- end }}

@@ -90,6 +90,8 @@ impl Config {
         self.check_consul(&mut problems);
         self.check_memory(&mut problems);
         self.check_urls(&mut problems);
+        let recipients = crate::Recipients::parse(&self.backup_recipient);
+        problems.extend(recipients.err().map(|why| format!("backup-recipient: {why}")));
         let retention = parse_retention(self.auto_compaction_mode, &self.auto_compaction_retention);
         problems.extend(retention.err().map(|why| format!("auto-compaction-retention: {why}")));
         self.client_transport_security.check("client-transport-security", &mut problems);

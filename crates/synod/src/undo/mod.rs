@@ -91,7 +91,7 @@ pub fn run(options: &Undo) -> Done {
     let reach = target.history(options.before.map(millis))?;
     let plan = match (&options.from, options.before) {
         (Some(file), _) => {
-            snapshot::with_file(file, |plain| plan_from_backup(options, &target, &reach, plain))?
+            options.decryption.with_plain(file, |plain| plan_from_backup(options, &target, &reach, plain))?
         }
         (None, Some(before)) => plan_from_history(options, &target, &reach, before)?,
         (None, None) => {

@@ -7,6 +7,7 @@
 //! `restore.rs` turns a snapshot into the data directories of a new cluster's members. `etcd.rs` does the
 //! same with a snapshot of etcd, and `recover.rs` with the data directory of a member.
 //! `in_place.rs` and `adoption.rs` do both inside a starting member's directory, as etcd's runbooks expect.
+//! `encryption.rs` wraps a snapshot for public keys.
 //!
 //! Causal and eventual keyspaces are not on the log. A snapshot has the replicas of the member that sends it.
 
@@ -15,6 +16,7 @@ mod bolt;
 mod bolt_writer;
 mod contents;
 mod draft;
+mod encryption;
 mod etcd;
 mod etcd_wal;
 mod format;
@@ -30,6 +32,7 @@ mod write;
 
 pub(crate) use bolt_writer::first_bytes;
 pub use contents::SnapshotContents;
+pub use encryption::{BackupWriter, Recipients, decrypt_snapshot, is_encrypted};
 pub(crate) use etcd::HASH_BYTES;
 pub(crate) use etcd::is_etcd_database;
 pub use etcd::{RestoredEtcd, restore_etcd_snapshot};

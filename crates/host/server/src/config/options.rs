@@ -148,6 +148,10 @@ options! {
             backup_interval: Duration = HOUR, range(SECOND, 30 * DAY);
             /// Number of scheduled backups that this member keeps.
             backup_keep: usize = 24, range(1, 10_000);
+            /// Public keys of `age` to which scheduled backups are encrypted. Each can decrypt them alone.
+            backup_recipient: Vec<String> = Vec::new(),
+                value_name("KEY"), split(|text| text.split([' ', ',']).collect()),
+                see("how-to/backup.md#encrypting-backups");
         }
 
         "Storage" {

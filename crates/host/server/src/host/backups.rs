@@ -1,6 +1,6 @@
 //! Saves the backups that the member schedules. [`Series`] keeps their files.
 
-use crate::backup::Series;
+use crate::backup::{Recipients, Series};
 use crate::host::{Runtime, services, snapshot};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{iter, thread};
@@ -25,7 +25,13 @@ pub(super) async fn add(member: &Runtime, time: Duration) -> Option<Duration> {
 
 fn series(member: &Runtime) -> Option<Series> {
     let config = &member.config;
-    Some(Series::new(config.backup_dir.clone()?, (config.cluster_id(), member.id), config.backup_keep))
+    let recipients = Recipients::parse(&config.backup_recipient).expect("the configuration is valid");
+    Some(Series::new(
+        config.backup_dir.clone()?,
+        (config.cluster_id(), member.id),
+        config.backup_keep,
+        recipients,
+    ))
 }
 
 async fn save(member: &Runtime, series: Series, time: SystemTime) -> Result<(), String> {
