@@ -23,6 +23,8 @@ Examples:
   synod participant add shop --http http://127.0.0.1:8080/saga
   synod participant list
   synod participant remove shop
+  # After a restore, once the old cluster is gone
+  synod participant activate
 
 Other users of the machine can see the command line, so keep passwords out of
 it: use --password-env, --password-file or --header-env. The cluster never shows
@@ -38,6 +40,8 @@ pub enum ParticipantCommand {
     List(Cluster),
     /// Remove an external participant that no open transaction needs
     Remove(ParticipantRemove),
+    /// Let a restored cluster call its participants. Run this only if the old cluster is gone for good
+    Activate(Cluster),
     /// Test, without a cluster, that an HTTP service tolerates duplicate, late and concurrent requests
     #[command(after_help = test::HELP)]
     Test(test::ParticipantTest),
@@ -131,6 +135,7 @@ pub fn run(command: &ParticipantCommand) -> Done {
         ParticipantCommand::Add(options) => add(options),
         ParticipantCommand::List(cluster) => list(cluster),
         ParticipantCommand::Remove(options) => remove(options),
+        ParticipantCommand::Activate(cluster) => activate(cluster),
         ParticipantCommand::Test(options) => test::run(options),
     }
 }
@@ -166,6 +171,15 @@ fn remove(options: &ParticipantRemove) -> Done {
     match options.cluster.json {
         true => print_json(&answer),
         false => println!("Removed participant {}.", options.name),
+    }
+    Ok(())
+}
+
+fn activate(cluster: &Cluster) -> Done {
+    let answer: ParticipantList = api::call(cluster, Method::POST, "/v1/activate-participants")?;
+    match cluster.json {
+        true => print_json(&answer),
+        false => println!("All participants ({}) are active.", answer.participants.len()),
     }
     Ok(())
 }

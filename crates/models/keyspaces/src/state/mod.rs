@@ -353,6 +353,12 @@ impl Keyspaces {
         self.table.put(REGISTRY_KEY, self.registry.to_bytes());
     }
 
+    /// Replaces the descriptions of all external participants, in a state that has no log.
+    pub fn replace_descriptions(&mut self, replace: fn(&Bytes) -> Bytes) {
+        self.registry.replace_descriptions(replace);
+        self.table.put(REGISTRY_KEY, self.registry.to_bytes());
+    }
+
     /// Returns the first pair of the table with a prefix, from a key on.
     fn first(&self, prefix: &[u8], from: &[u8]) -> Result<Option<(Bytes, Bytes)>, ModelError> {
         let mut first = None;

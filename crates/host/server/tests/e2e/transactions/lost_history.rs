@@ -48,6 +48,10 @@ fn shop(endpoint: &str) -> (Proxy, Arc<Mutex<HashSet<String>>>) {
     (door, keys)
 }
 
+fn activate(endpoint: &str) {
+    assert_eq!(surely(endpoint, "POST", "/v1/activate-participants", &Value::Null).status, 200);
+}
+
 /// Begins a saga with one step at the shop. Returns its id.
 fn order(endpoint: &str, waits: bool) -> String {
     let post = json!({"post": {"path": "/order", "body": {}}});
@@ -195,6 +199,7 @@ fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
         restore_snapshot(&file, &config.data_dir, Founders::One(&config.members[0]), None, bump)
             .expect("it is restored");
         cluster.up(0);
+        activate(here);
         let saga = order(here, false);
         wait_until_done(here, &saga);
         assert!(sagas.insert(saga) && keys.lock().expect("no panic").len() == sagas.len(), "{sagas:?}");
@@ -208,6 +213,39 @@ fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
 }
 
 #[test]
+fn a_restored_cluster_calls_no_service_until_its_participants_are_activated() {
+    let (cluster, old) = Cluster::start(1).with_endpoints();
+    let (_shop, keys) = shop(&old[0]);
+    let saga = order(&old[0], true);
+    let file = cluster.directory.path().join("a.snapshot");
+    crate::backup::save(&old[0], &file);
+    let (mut restored, left) = crate::backup::restored("raft", &file);
+    assert!(left.iter().any(|line| line.contains("synod participant activate")), "{left:?}");
+    restored.down(0);
+    restored.up(0);
+    let here = &restored.endpoint(0);
+    let shows =
+        |path: &str, text: &str| surely(here, "GET", path, &Value::Null).json().to_string().contains(text);
+    until("the finding", || shows("/diagnosis", "participants-inactive").then_some(()));
+
+    let database =
+        json!({"kind": "postgres", "url": format!("postgres://synod@{}/db", old[0].replace("http://", ""))});
+    let refused = surely(here, "PUT", "/v1/participants/ledger", &database);
+    assert!(refused.json().to_string().contains("synod participant activate"), "{refused:?}");
+    surely(here, "POST", &format!("/v1/sagas/{saga}/resume"), &Value::Null);
+    surely(here, "POST", &format!("/v1/sagas/{saga}/steps/order/resume"), &Value::Null);
+    until("the step fails", || {
+        shows(&format!("/v1/sagas/{saga}"), "synod participant activate").then_some(())
+    });
+    assert!(keys.lock().expect("no panic").is_empty());
+
+    activate(here);
+    wait_until_done(here, &saga);
+    assert_eq!(keys.lock().expect("no panic").len(), 1);
+    until("the end of the finding", || (!shows("/diagnosis", "participants-inactive")).then_some(()));
+}
+
+#[test]
 fn a_saga_keeps_its_keys_through_two_restores() {
     let (mut cluster, here) = Cluster::start(1).with_endpoints();
     let here = &here[0];
@@ -217,6 +255,7 @@ fn a_saga_keeps_its_keys_through_two_restores() {
     for name in ["first", "second"] {
         let file = cluster.directory.path().join(format!("{name}.snapshot"));
         crate::backup::save(here, &file);
+        activate(here);
         approve();
         wait_until_done(here, &saga);
 
@@ -228,6 +267,7 @@ fn a_saga_keeps_its_keys_through_two_restores() {
         cluster.up(0);
         assert_eq!(surely(here, "GET", &format!("/v1/sagas/{saga}"), &Value::Null).json()["restored"], true);
     }
+    activate(here);
     approve();
     wait_until_done(here, &saga);
 

@@ -209,6 +209,9 @@ fn check_recovery(work: &WorkFacts) -> Option<(Kind, String)> {
 }
 
 fn check_transactions(work: &WorkFacts, found: &mut Found) {
+    if work.has_inactive_participants {
+        found.push((PARTICIPANTS_INACTIVE, "Transactions and sagas that need one fail.".to_owned()));
+    }
     if !work.lacking_credentials.is_empty() {
         let names = work.lacking_credentials.join(", ");
         found.push((CREDENTIALS_MISSING, format!("Since the restore, nothing is sent to: {names}.")));
@@ -343,6 +346,7 @@ mod tests {
         });
         expect(SAGA_LIMIT, |it| it.work.full_services.push(("a".into(), synod_keyspaces::Limit::Sagas)));
         expect(ORDERS_FILLING, |it| it.work.orders = Some(exhaustion(false)));
+        expect(PARTICIPANTS_INACTIVE, |it| it.work.has_inactive_participants = true);
         expect(CREDENTIALS_MISSING, |it| it.work.lacking_credentials.push("bank".into()));
         expect(TRANSACTION_STUCK, |it| it.work.unfinished.oldest = DAY);
         expect(TRANSACTION_DAMAGED, |it| it.work.heuristic_damage = 1);

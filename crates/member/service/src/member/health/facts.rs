@@ -174,6 +174,8 @@ pub(super) struct WorkFacts {
     pub undecided: usize,
     /// The participants, and the checks of this member, whose credentials a restore has not brought back.
     pub lacking_credentials: Vec<String>,
+    /// True if a restored cluster does not call its participants yet.
+    pub has_inactive_participants: bool,
 }
 
 /// The measurements of earlier rounds.
@@ -319,6 +321,7 @@ impl Collector {
             undecided: keyspaces.recovery().undecided().count()
                 + keyspaces.recovery().undecided_orphans().count(),
             lacking_credentials: lacking_credentials(cx),
+            has_inactive_participants: registration::are_inactive(cx.state().registry()),
             lacks_users: cx.services.groups.lacks_users(cx.state()),
         }
     }

@@ -252,6 +252,12 @@ kinds! {
         title: "A recovery has lost the outcome of transactions",
         remedy: "Run `synod group recovery` with the endpoints of group {group}.",
     }
+    PARTICIPANTS_INACTIVE {
+        code: "participants-inactive",
+        severity: Warning,
+        title: "This cluster was restored, and calls no participant",
+        remedy: "If the old cluster is gone for good, run `synod participant activate`. In a drill, do nothing.",
+    }
     CREDENTIALS_MISSING {
         code: "credentials-missing",
         severity: Warning,

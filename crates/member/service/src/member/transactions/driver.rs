@@ -15,8 +15,8 @@ use synod_api::participants::Registration;
 use synod_auth::Scope;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
 use synod_keyspaces::transactions::{
-    COSTLY_MIN, Input, Notice, Outbox, Proposal, ProposalId, TransactionConfig, TransactionHost, admitted,
-    participant_name,
+    COSTLY_MIN, Input, Notice, Outbox, Proposal, ProposalId, ServiceCall, TransactionConfig, TransactionHost,
+    admitted, participant_name,
 };
 use synod_keyspaces::{GroupId, KeyspaceId, MustRun, Version};
 use synod_protocols::commit::{self, Decision, Message, Refusal, TxnId, Vote};
@@ -324,6 +324,9 @@ fn route(cx: &mut Context<'_>, sent: ProcessMessage, time_left: Duration) {
         // participants, so these can be dropped.
         Some(Registration::Cluster { .. }) if sent.from != coordinator_of(cx.config.cluster) => return,
         Some(registration) => remote_keyspace(cx, &sent, &registration),
+        None if participant.is_some_and(registration::is_inactive) => {
+            return respond(cx, &sent, decline(&sent.message, registration::INACTIVE));
+        }
         None if participant.is_some() => {
             let why = "it lacks its credentials, or is of a later release: register it again";
             return respond(cx, &sent, decline(&sent.message, why));
@@ -398,8 +401,14 @@ fn decline(message: &Message, why: &str) -> Option<Message> {
     Some(Message::Finished { txn, outcome: commit::Outcome::Aborted { why: Refusal::Failed { why } } })
 }
 
+/// Passes an effect to the host, unless it would call an inactive participant.
 fn emit(cx: &mut Context<'_>, effect: ParticipantEffect) {
-    cx.emit(Effect::Participant(Box::new(effect)));
+    if matches!(effect, ParticipantEffect::Disconnect) || !registration::are_inactive(cx.state().registry()) {
+        cx.emit(Effect::Participant(Box::new(effect)));
+    } else if let ParticipantEffect::Call(ServiceCall { call, .. }) = effect {
+        let message = call.failed(saga::Failure::error(registration::INACTIVE));
+        cx.services.transactions.tell(cx.tasks, Input::Served { from: call.service, message });
+    }
 }
 
 fn report(cx: &mut Context<'_>, notice: Notice) {

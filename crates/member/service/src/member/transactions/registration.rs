@@ -11,10 +11,40 @@ use synod_protocols::NodeId;
 /// Additional field of a registration whose credentials a backup has left out. It makes [`of`] fail, so that
 /// no request goes out without them, which a service might take for a reason to refuse its work.
 const MARK: &str = "lacks-credentials";
+/// Beginning of each description in a restored cluster, until the operator says that the old cluster is gone.
+/// This field makes [`of`] fail too, also in the first release, so it needs no new cluster version.
+const INACTIVE_MARK: &[u8] = br#"{"inactive":true,"#;
 
-/// Returns the registration of a participant, unless it lacks its credentials or this release cannot read it.
+/// Reason why a request cannot use an inactive participant.
+pub const INACTIVE: &str = "this cluster was restored, and calls no participant yet. If the old cluster is gone \
+                            for good, run `synod participant activate`";
+
+/// Returns the registration of a participant, unless it is inactive, it lacks its credentials, or this release
+/// cannot read it.
 pub fn of(participant: &ExternalParticipant) -> Option<Registration> {
     serde_json::from_slice(&participant.description).ok()
+}
+
+/// True if the cluster must not call any participant, because it was restored.
+pub fn are_inactive(registry: &Registry) -> bool {
+    registry.external_participants().any(is_inactive)
+}
+
+/// True if a participant has the mark of a restore.
+pub fn is_inactive(participant: &ExternalParticipant) -> bool {
+    participant.description.starts_with(INACTIVE_MARK)
+}
+
+/// Returns a description with the mark of a restore.
+pub fn deactivated(description: &Bytes) -> Bytes {
+    let plain = activated(description);
+    plain.strip_prefix(b"{").map_or_else(|| plain.clone(), |fields| [INACTIVE_MARK, fields].concat().into())
+}
+
+/// Returns a description without the mark of a restore.
+pub fn activated(description: &Bytes) -> Bytes {
+    let fields = description.strip_prefix(INACTIVE_MARK);
+    fields.map_or_else(|| description.clone(), |fields| [b"{", fields].concat().into())
 }
 
 /// Returns the rest of a registration, if a backup has left out its credentials.
@@ -27,7 +57,9 @@ pub fn lacks_credentials(description: &[u8]) -> Option<Registration> {
 /// Returns the names of the participants that must be registered again, because they lack their credentials.
 pub fn incomplete(registry: &Registry) -> Vec<String> {
     let all = registry.external_participants();
-    all.filter(|it| lacks_credentials(&it.description).is_some()).map(|it| it.name.clone()).collect()
+    all.filter(|it| lacks_credentials(&activated(&it.description)).is_some())
+        .map(|it| it.name.clone())
+        .collect()
 }
 
 /// Returns the description of a participant.

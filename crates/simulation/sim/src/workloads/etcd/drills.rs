@@ -8,6 +8,7 @@
 //!
 //! - A backup has every entry that any member had applied when it was requested.
 //! - A restored cluster has the keys, leases and history of the backup.
+//! - It calls no [participant](participants) before the operator has activated them.
 //! - A recovered cluster has every entry that its member had stored and knew to be committed.
 //! - The new cluster starts, and accepts a write.
 //! - It repeats no id of a saga or a transaction. A recovered one repeats no log index, member id or secret.
@@ -19,6 +20,7 @@
 
 mod backup;
 mod blank_boot;
+mod participants;
 mod spare;
 
 use super::Alarm;
@@ -70,6 +72,8 @@ pub(super) struct Drills {
     used: Ids,
     /// Highest revision of the new clusters whose bump followed the clock.
     clock_revision: i64,
+    /// True if a restore has had participants. One in a run is enough.
+    has_tried_participants: bool,
 }
 
 /// Highest ids that a cluster has used or skipped.
@@ -144,7 +148,12 @@ impl Etcd {
         let member = record(NodeId(1), Admission::Key(SPARE_KEY));
         let new =
             NewCluster { id: ClusterId(rng.next()), name: "restored".to_owned(), members: vec![member] };
-        let old = (&backup.charter, backup.metadata.clone());
+        let mut metadata = backup.metadata.clone();
+        let has_participants = !std::mem::replace(&mut self.drills.has_tried_participants, true);
+        if has_participants {
+            participants::register(&mut machine, &mut metadata)?;
+        }
+        let old = (&backup.charter, metadata);
         let secret = machine.registry().secret();
         let new = (new, Secret([1, 2]));
         let (identity, _) = decisions::restore(cluster.protocol, &mut machine, old, NodeId(0), new, skip)?;
@@ -158,7 +167,9 @@ impl Etcd {
         if backup.compacted.0 > 0 {
             cluster.run.reach(situations::RESTORED_AFTER_COMPACTION);
         }
-        self.check_successor(cluster, identity, map, skip).map(drop)
+        let id = identity.charter.cluster;
+        let spare = self.check_successor(cluster, identity, map, skip)?;
+        if has_participants { participants::check(spare, id, skip.clock) } else { Ok(()) }
     }
 
     fn recover_copy(

@@ -67,6 +67,11 @@ routes!(
             require_room(Limit::Participants, count, cx.config.http.participants_max, text)?;
         }
 
+        // Only the registration of a service needs no call.
+        if !matches!(body, Registration::Http { .. }) {
+            require_active(cx)?;
+        }
+
         let requested = body.clone();
         cx.ask_participant(|ticket| ParticipantQuery::Identify(body.clone(), ticket)).then(
             move |cx, result| {
@@ -93,7 +98,40 @@ routes!(
             cx.ask_replica(requests::participant(&command)).map(|_, result| Ok(result.map(|_| removed)?))
         })
     }
+
+    /// Activate the participants of a restored cluster
+    ///
+    /// A restored cluster calls no participant, because the old cluster may still use them. This request
+    /// states that the old cluster is gone for good. It cannot be undone, and is safe to repeat.
+    #[route("POST /v1/activate-participants", Access::Admin, linearizable, without_space)]
+    fn activate(cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
+        activate_remaining(cx)
+    }
 );
+
+/// Refuses a request that would call a participant of a restored cluster.
+pub(super) fn require_active(cx: &Context<'_, '_>) -> Result<(), ApiError> {
+    match registration::are_inactive(cx.state().registry()) {
+        true => Err(conflict(ErrorCode::CannotTakePart, registration::INACTIVE)),
+        false => Ok(()),
+    }
+}
+
+/// Registers the inactive participants again, one at a time. Calls begin after the last one.
+fn activate_remaining(cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
+    let all = || cx.state().registry().external_participants();
+    let Some(next) = all().find(|it| registration::is_inactive(it)) else {
+        return done(ParticipantList { participants: all().map(|it| describe(cx, it)).collect() });
+    };
+    let command = Command::Register {
+        name: next.name.clone(),
+        description: registration::activated(&next.description),
+    };
+    cx.ask_replica(requests::participant(&command)).then(|cx, result| {
+        result?;
+        activate_remaining(cx)
+    })
+}
 
 /// Checks that an identified keyspace of another cluster can take part.
 fn check_remote_keyspace(
@@ -159,7 +197,10 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
 }
 
 fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<Participant> {
-    let description = registration::encode(&new, false);
+    let mut description = registration::encode(&new, false);
+    if registration::are_inactive(cx.state().registry()) {
+        description = registration::deactivated(&description);
+    }
     let command = Command::Register { name: cx.segment(&NAME).into_owned(), description };
     let installation = match new {
         Registration::Postgres { .. } => {
@@ -222,6 +263,9 @@ fn prepared_work(
     else {
         return done(None);
     };
+    if !force {
+        require_active(cx)?;
+    }
     if registration::of(&external).is_none() {
         let why = "lacks its credentials, so it is unknown if it has prepared transactions. Register it \
                    again. If it is lost for good, remove it with force";
@@ -244,9 +288,10 @@ fn prepared_work(
     })
 }
 
-/// Returns a participant's registration, even if it lacks its credentials.
+/// Returns a participant's registration, even if it is inactive or lacks its credentials.
 fn registered(external: &ExternalParticipant) -> Option<Registration> {
-    registration::of(external).or_else(|| registration::lacks_credentials(&external.description))
+    let description = registration::activated(&external.description);
+    serde_json::from_slice(&description).ok().or_else(|| registration::lacks_credentials(&description))
 }
 
 /// Returns the participant in the path.

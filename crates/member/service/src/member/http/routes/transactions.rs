@@ -262,6 +262,7 @@ fn decide_externally(
     participant: NodeId,
     decision: Decision,
 ) -> Handled<()> {
+    super::participants::require_active(cx)?;
     let registered = registration::find(cx.state().registry(), participant).and_then(registration::of);
     if !matches!(registered, Some(Registration::Postgres { .. } | Registration::Http { two_phase: true, .. }))
     {

@@ -3,20 +3,20 @@
 use super::Broken;
 use crate::cluster::node::Node;
 use crate::script::Script;
+use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::PutRequest;
 use synod_etcd::{Command, checked_entry};
 use synod_protocols::Time;
 use synod_protocols::log::{Role, Ticket};
-use synod_replica::{Input, Notice, Outbox, Outcome, Replica, Request};
-use synod_service::Machine;
-use synod_service::Response;
+use synod_replica::{Input, Notice, Outbox, Outcome, Replica, Reply, Request};
+use synod_service::{Machine, Query, Response};
 
 /// Maximum number of steps for an election or a write. More count as a cluster that does not work.
 const STEPS_MAX: usize = 1000;
 
 pub(super) struct Spare {
     member: Node,
-    now: Time,
+    pub(super) now: Time,
     outbox: Outbox<Machine>,
 }
 
@@ -35,6 +35,25 @@ impl Spare {
 
     pub(super) fn replica(&self) -> &Replica<Machine> {
         self.member.replica().expect("it was started")
+    }
+
+    pub(super) fn replica_mut(&mut self) -> &mut Replica<Machine> {
+        self.member.host.replica.as_mut().expect("it was started")
+    }
+
+    /// Lets `span` pass, and executes requests. Returns the replies that are ready.
+    pub(super) fn serve(
+        &mut self,
+        requests: Vec<(Ticket, Request<Query>)>,
+        span: Duration,
+    ) -> Vec<Reply<Machine>> {
+        self.now = self.now + span;
+        self.feed(Input::Timeout);
+        requests.into_iter().for_each(|(ticket, request)| self.feed(Input::Client { ticket, request }));
+        while let Some(input) = self.complete_write() {
+            self.feed(input);
+        }
+        std::mem::take(&mut self.outbox.replies)
     }
 
     /// Writes a key, and returns its revision.
@@ -61,18 +80,21 @@ impl Spare {
             if is_done(self) {
                 return Ok(());
             }
-            let input = if !self.outbox.disk.is_empty() {
-                let (slot, _) = self.member.host.issue(self.outbox.disk.remove(0), drop);
-                Input::Disk(self.member.host.complete(slot).reply)
-            } else if let Some(ticket) = self.outbox.persists.pop() {
-                Input::Persisted { ticket, result: Ok(()) }
-            } else {
+            let input = self.complete_write().unwrap_or_else(|| {
                 self.now = self.replica().deadline().unwrap_or(self.now).max(self.now);
                 Input::Timeout
-            };
+            });
             self.feed(input);
         }
         Err("a new cluster makes no progress".into())
+    }
+
+    fn complete_write(&mut self) -> Option<Input<Machine>> {
+        if self.outbox.disk.is_empty() {
+            return self.outbox.persists.pop().map(|ticket| Input::Persisted { ticket, result: Ok(()) });
+        }
+        let (slot, _) = self.member.host.issue(self.outbox.disk.remove(0), drop);
+        Some(Input::Disk(self.member.host.complete(slot).reply))
     }
 
     fn feed(&mut self, input: Input<Machine>) {

@@ -201,6 +201,9 @@ fn service(cx: &Context<'_, '_>, name: &str) -> Result<Service, ApiError> {
         ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown, why)
     })?;
     match registration::of(external) {
+        None if registration::is_inactive(external) => {
+            Err(conflict(ErrorCode::CannotTakePart, registration::INACTIVE))
+        }
         Some(Registration::Http { two_phase, .. }) => {
             Ok(Service::Http { id: NodeId(external.id.0), is_two_phase: two_phase })
         }
