@@ -109,6 +109,8 @@ pub enum Kind {
     Coordinator,
     /// For another cluster: get the member's certificate on connections to it
     MemberCertificate,
+    /// Taking backups, which have all data and the hashes of all passwords
+    Backups,
     /// Keys of Consul's API, with their locks
     ConsulKeys,
     /// Sessions of Consul's API: --write creates and ends the user's own; --read lists all
@@ -130,6 +132,7 @@ impl Kind {
             Kind::Events => Scope::Events,
             Kind::Coordinator => Scope::Coordinator,
             Kind::MemberCertificate => Scope::MemberCertificate,
+            Kind::Backups => Scope::Backups,
             Kind::ConsulKeys => Scope::ConsulKeys,
             Kind::ConsulSessions => Scope::ConsulSessions,
             Kind::ConsulCatalog => Scope::ConsulCatalog,

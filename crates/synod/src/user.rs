@@ -5,6 +5,7 @@ use crate::common::arguments::{Cluster, PasswordSource};
 use crate::common::failure::{Done, Failure};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use std::time::Duration;
 use synod_etcd::auth::ROOT;
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb::{
@@ -18,11 +19,11 @@ pub const EXAMPLE: &str = "\
 Examples:
   echo change-me > ann.password
   synod user create ann --password-file ann.password
-  # A user for clients whose certificate has the common name `backup`
-  synod user create backup --no-password --role root
+  # A user for clients whose certificate has the common name `admin`
+  synod user create admin --no-password --role root
   synod user list
-  synod user show backup
-  synod user delete backup
+  synod user show admin
+  synod user delete admin
   synod user delete ann
 
 Administrators have the role `root`, and `synod role` creates other roles.
@@ -37,8 +38,8 @@ pub enum UserCommand {
     List(Cluster),
     /// Show a user's roles
     Show(Named),
-    /// Change a user's password, which invalidates their tokens
-    Passwd(Passwd),
+    /// Change your own password or, as an administrator, that of any user
+    Passwd(UserPasswd),
     /// Grant a role to a user
     GrantRole(UserRole),
     /// Revoke a role from a user
@@ -70,6 +71,16 @@ pub struct UserCreate {
 }
 
 /// Options of `synod user passwd`.
+#[derive(Args, Debug)]
+pub struct UserPasswd {
+    #[command(flatten)]
+    pub who: Passwd,
+    /// Keep the old password and its logins valid for this time, such as 24h [default: they end at once]
+    #[arg(long, value_name = "DURATION", value_parser = synod_server::parse_duration)]
+    pub keep_old: Option<Duration>,
+}
+
+/// Options of the commands that set a password.
 #[derive(Args, Debug)]
 pub struct Passwd {
     /// Name of the user
@@ -153,16 +164,33 @@ fn create(
     Ok(())
 }
 
-fn change_password(Passwd { name, password, sasl, cluster }: &Passwd) -> Done {
+fn change_password(
+    UserPasswd { who: Passwd { name, password, sasl, cluster }, keep_old }: &UserPasswd,
+) -> Done {
     let password = required(password)?;
     let loses_sasl = !sasl && look_up(cluster, name)?.has_sasl;
     let sasl_secret = secret_if(*sasl, name, &password);
-    let request =
-        AuthUserChangePasswordRequest { name: name.clone(), password, sasl_secret, ..Default::default() };
+    let keep_old_seconds = keep_old.map_or(0, |time| time.as_secs_f64().ceil() as u64);
+    let request = AuthUserChangePasswordRequest {
+        name: name.clone(),
+        password,
+        sasl_secret,
+        keep_old_seconds,
+        ..Default::default()
+    };
     change(cluster, "UserChangePassword", &request)?;
-    report(cluster, &format!("Changed the password of user {name}."));
+    let old = match keep_old_seconds {
+        0 => String::new(),
+        seconds => format!(
+            " The old one stays valid for {}.",
+            humantime::format_duration(Duration::from_secs(seconds))
+        ),
+    };
+    report(cluster, &format!("Changed the password of user {name}.{old}"));
     if loses_sasl {
-        eprintln!("Warning: {name} can no longer log in with SASL. To allow it, repeat this with --sasl.");
+        eprintln!(
+            "Warning: {name} can no longer log in with SASL. To allow it, an administrator must repeat this with --sasl."
+        );
     }
     Ok(())
 }

@@ -21,9 +21,9 @@ mod weak_files;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
-    BackupWriter, DataDirectory, Founders, Recipients, Remains, Restored, RestoredEtcd, SnapshotContents, SnapshotInfo,
-    decrypt_snapshot, is_encrypted, prepare_as_etcd, recover, recover_without, restore_etcd_snapshot,
-    restore_snapshot, verify_snapshot,
+    BackupWriter, DataDirectory, Founders, Recipients, Remains, Restored, RestoredEtcd, SnapshotContents,
+    SnapshotInfo, decrypt_snapshot, is_encrypted, prepare_as_etcd, recover, recover_without,
+    restore_etcd_snapshot, restore_snapshot, verify_snapshot,
 };
 pub use config::{
     About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,

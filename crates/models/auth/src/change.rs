@@ -23,7 +23,7 @@ pub enum Change {
     Disable,
     AddUser { user: String, hash: String, sasl_secret: Bytes, options: UserAddOptions },
     DeleteUser { user: String },
-    ChangePassword { user: String, hash: String, sasl_secret: Bytes },
+    ChangePassword { user: String, hash: String, sasl_secret: Bytes, keep_old_until: u64 },
     GrantRole { user: String, role: String },
     RevokeRole { user: String, role: String },
     AddRole { role: String },
@@ -59,13 +59,8 @@ impl Auth {
                 let logouts = self.logouts.remove(&user).map(|_| (stored_key(LOGOUTS, &user), None));
                 [(stored_key(USERS, &user), None)].into_iter().chain(logouts).collect()
             }
-            Change::ChangePassword { user: name, hash, sasl_secret } => {
-                let since = self.revision() + 1;
-                let user = self.users.get_mut(&name).ok_or(AuthError::UserNotFound)?;
-                user.sasl_secret = valid_secret(&sasl_secret)?;
-                user.password = hash.into();
-                user.since = since;
-                vec![stored(USERS, &name, user)]
+            Change::ChangePassword { user: name, hash, sasl_secret, keep_old_until } => {
+                self.change_password(&name, hash, &sasl_secret, keep_old_until)?
             }
             Change::GrantRole { user: name, role } => {
                 let user = self.users.get_mut(&name).ok_or(AuthError::UserNotFound)?;
@@ -84,15 +79,11 @@ impl Auth {
             }
             Change::AddRole { role } => self.add_role(role)?,
             Change::DeleteRole { role } => self.delete_role(&role)?,
-            Change::GrantPermission { permission: Some(permission), .. }
-                if permission.scope == Scope::Approval as i32 && version < Versions::SECOND =>
-            {
-                let why = "the permission `approval` needs a finalized upgrade: run `synod upgrade finalize`";
-                return Err(AuthError::Invalid(why.into()));
-            }
             Change::GrantPermission { role: name, permission } => {
                 let role = self.roles.get_mut(&name).ok_or(AuthError::RoleNotFound)?;
-                grant_permission(role, permission.ok_or(AuthError::PermissionNotGiven)?)?;
+                let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
+                check_version(&permission, version)?;
+                grant_permission(role, permission)?;
                 vec![stored(ROLES, &name, role)]
             }
             Change::RevokePermission { role: name, permission } => {
@@ -116,11 +107,12 @@ impl Auth {
         synod_protocols::Wire::to_bytes(&self.pairs())
     }
 
-    /// Takes over the output of [`Auth::encode`] if that is newer, and returns what to store.
+    /// Takes over the output of [`Auth::encode`] if that is newer, and returns what to store. `version` is
+    /// this group's.
     ///
     /// # Errors
     /// The copy is malformed.
-    pub fn replace(&mut self, encoded: Bytes) -> Result<Writes, AuthError> {
+    pub fn replace(&mut self, encoded: Bytes, version: u8) -> Result<Writes, AuthError> {
         let mut new = Auth::default();
         let pairs = <Writes as synod_protocols::Wire>::from_bytes(encoded).ok();
         pairs
@@ -129,8 +121,12 @@ impl Auth {
         if new.version() <= self.version() {
             return Ok(Writes::new());
         }
-        // Only the first group needs this field, and members of the first release would drop it.
+        // Members of the first release would drop these fields. Only the first group needs the first two.
         new.users.values_mut().for_each(|user| user.created = 0);
+        new.settings.inherited_keys.clear();
+        if version < Versions::SECOND {
+            new.users.values_mut().for_each(|user| user.old_passwords.clear());
+        }
         new.recount();
         let removals = std::mem::replace(self, new).pairs().into_iter().map(|(key, _)| (key, None));
         Ok(removals.chain(self.pairs()).collect())
@@ -158,7 +154,7 @@ impl Auth {
         revision: u64,
     ) -> Result<Writes, AuthError> {
         // Only a forged revision could overflow later.
-        self.settings = Settings { enabled, revision: revision.min(u64::MAX / 2), since: 0 };
+        self.settings = Settings { enabled, revision: revision.min(u64::MAX / 2), ..Settings::default() };
         self.cache = Default::default();
         let mut writes = vec![self.stored_settings()];
         for Role { name, key_permission, .. } in roles {
@@ -181,6 +177,7 @@ impl Auth {
             user.roles.dedup();
             user.since = 0;
             user.created = 0;
+            user.old_passwords.clear();
             // etcd does not update it with the password.
             user.sasl_secret.clear();
             writes.push(stored(USERS, &name, &user));
@@ -223,6 +220,7 @@ impl Auth {
             options: Some(options),
             since: self.revision() + 1,
             created: if version < Versions::SECOND { 0 } else { self.revision() + 1 },
+            old_passwords: Vec::new(),
         };
         let writes = vec![stored(USERS, &name, &user)];
         self.users.insert(name, user);
@@ -262,6 +260,17 @@ impl Auth {
     }
 }
 
+/// Refuses a scope that members of an earlier release would refuse as unknown.
+fn check_version(permission: &Permission, version: u8) -> Result<(), AuthError> {
+    if version < Versions::SECOND && matches!(permission.scope(), Scope::Approval | Scope::Backups) {
+        let word = permission.scope().word();
+        return Err(AuthError::Invalid(format!(
+            "the permission `{word}` needs a finalized upgrade: run `synod upgrade finalize`"
+        )));
+    }
+    Ok(())
+}
+
 /// Adds a permission to a role, or changes the type of the one with the same range.
 fn grant_permission(role: &mut Role, permission: Permission) -> Result<(), AuthError> {
     permission.validate()?;
@@ -278,7 +287,7 @@ fn grant_permission(role: &mut Role, permission: Permission) -> Result<(), AuthE
 }
 
 /// Copies a secret, which would otherwise keep its whole log entry in memory.
-fn valid_secret(secret: &[u8]) -> Result<Bytes, AuthError> {
+pub(super) fn valid_secret(secret: &[u8]) -> Result<Bytes, AuthError> {
     match secret.len() {
         0 | SASL_SECRET_BYTES => Ok(Bytes::copy_from_slice(secret)),
         _ => Err(AuthError::Invalid(format!("sasl_secret must have {SASL_SECRET_BYTES} bytes"))),
@@ -300,7 +309,7 @@ fn revoke_permission(role: &mut Role, permission: &Permission) -> Result<(), Aut
     Ok(())
 }
 
-fn stored(kind: u8, name: &str, record: &impl Message) -> (Bytes, Option<Bytes>) {
+pub(super) fn stored(kind: u8, name: &str, record: &impl Message) -> (Bytes, Option<Bytes>) {
     (stored_key(kind, name), Some(record.encode_to_vec().into()))
 }
 

@@ -7,6 +7,7 @@
 //! Passwords are stored as bcrypt hashes. The host computes and verifies them, because that is slow.
 
 mod access;
+mod backup;
 mod catalog;
 mod change;
 mod error;
@@ -14,6 +15,7 @@ mod grants;
 mod login;
 mod logouts;
 mod memory;
+mod passwords;
 mod route;
 mod scope;
 mod tokens;
@@ -25,6 +27,7 @@ pub mod proto {
 }
 
 use crate::proto::{Role, Settings, User};
+pub use backup::without_credentials;
 use bytes::Bytes;
 pub use catalog::{ConsulReads, NameKind, Names};
 pub use change::{Change, NAME_BYTES_MAX, Writes};
@@ -32,6 +35,7 @@ pub use error::{AuthError, AuthLimit};
 pub use login::{KnownPasswords, Login, Password, Proof, Verified, basic_authorization};
 use logouts::Logouts;
 pub use memory::AuthLimits;
+pub use passwords::Credential;
 use prost::Message;
 pub use proto::Scope;
 pub use proto::permission::Type as PermissionType;
@@ -168,11 +172,11 @@ impl Auth {
     }
 
     /// True if a token of this user from this revision is still valid. Tokens end when permissions are
-    /// disabled, and when the user is deleted or gets a new password.
+    /// disabled, and when the user is deleted or their password is no longer valid.
     pub fn accepts_token(&self, user: &str, revision: u64) -> bool {
         self.is_enabled()
             && revision >= self.settings.since
-            && self.users.get(user).is_some_and(|user| revision >= user.since)
+            && self.users.get(user).is_some_and(|user| revision >= user.valid_since())
     }
 }
 

@@ -51,7 +51,7 @@ pub enum Login {
 pub struct Verified {
     /// Name of the user.
     pub user: String,
-    /// Revision of users and roles at the verification.
+    /// Revision of users and roles at the verification. For an old password, the one before it was replaced.
     pub revision: u64,
     /// The number that tells a token from the user's others. `None` for a password.
     pub stamp: Option<u64>,
@@ -112,23 +112,22 @@ pub fn basic_authorization(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
-/// The last right password of each user, so that only its first request needs a slow hash. Each is a digest
-/// that includes the stored hash, so a new password invalidates it.
+/// A digest of the last right password for each stored hash, so that only its first request needs a slow hash.
 #[derive(Default)]
 pub struct KnownPasswords(BTreeMap<String, [u8; 32]>);
 
 impl KnownPasswords {
     /// True if the password was found to match this hash.
-    pub fn contains(&self, user: &str, password: &Password, hash: &str) -> bool {
-        self.0.get(user) == Some(&digest(password, hash))
+    pub fn contains(&self, password: &Password, hash: &str) -> bool {
+        self.0.get(hash) == Some(&digest(password, hash))
     }
 
     /// Remembers that the password matches this hash.
-    pub fn insert(&mut self, user: &str, password: &Password, hash: &str) {
+    pub fn insert(&mut self, password: &Password, hash: &str) {
         if self.0.len() >= KNOWN_MAX {
             self.0.clear();
         }
-        self.0.insert(user.to_owned(), digest(password, hash));
+        self.0.insert(hash.to_owned(), digest(password, hash));
     }
 }
 

@@ -22,7 +22,8 @@ pub enum Access {
     User,
     /// The role `root`. The request is written to the audit log.
     Admin,
-    /// Any user for its own user and roles, and for the list of alarms. Otherwise [`Access::Admin`].
+    /// Any user for its own user, password and roles, and for the list of alarms. Otherwise
+    /// [`Access::Admin`].
     AdminOrOwn,
     /// Permissions for the keys of the etcd store that the request names, and for those of its leases.
     Keys,

@@ -19,6 +19,7 @@ impl Scope {
             Scope::Events => "events",
             Scope::Coordinator => "coordinator",
             Scope::MemberCertificate => "member-certificate",
+            Scope::Backups => "backups",
             Scope::ConsulKeys => "consul-keys",
             Scope::ConsulSessions => "consul-sessions",
             Scope::ConsulCatalog => "consul-catalog",

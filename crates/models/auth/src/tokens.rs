@@ -27,6 +27,8 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 const TIME_BITS: u32 = 40;
 /// Prefix of a signed key. It differs from that of tokens, so that neither can pass for the other.
 const SUCCESSOR_CONTEXT: &[u8] = b"synod group successor 1\0";
+/// Prefix of a signed ticket.
+const TICKET_CONTEXT: &[u8] = b"synod agent ticket 2\0";
 /// Prefix of a signed token.
 const CONTEXT: &[u8] = b"synod auth token 1\0";
 
@@ -62,6 +64,16 @@ impl Issuer {
         signature.try_into().is_ok_and(|it| is_signed(old, &[SUCCESSOR_CONTEXT, &successor].concat(), it))
     }
 
+    /// Signs the content of an agent's ticket.
+    pub fn sign_ticket(&self, content: &[u8]) -> [u8; 64] {
+        self.0.sign(&[TICKET_CONTEXT, content].concat()).to_bytes()
+    }
+
+    /// True if `signature` is the result of [`Issuer::sign_ticket`] for the public key `key`.
+    pub fn has_signed_ticket(key: [u8; 32], content: &[u8], signature: &[u8; 64]) -> bool {
+        is_signed(key, &[TICKET_CONTEXT, content].concat(), signature)
+    }
+
     /// Returns the text of a new token. `id` names this group, `wall` is the time since 1970, and `applied`
     /// is the last log index that this member has applied. `nonce` tells the tokens of one second apart, so
     /// that a logout ends only one. It must be 0 in cluster version 3.
@@ -71,6 +83,13 @@ impl Issuer {
         bytes.extend_from_slice(user.user.as_bytes());
         bytes.extend(self.0.sign(&[CONTEXT, &bytes].concat()).to_bytes());
         format!("{}.{}", URL_SAFE_NO_PAD.encode(bytes), applied.0)
+    }
+}
+
+impl Verified {
+    /// Returns the time since 1970 at which its token was created. `None` for a password.
+    pub fn token_created(&self) -> Option<Duration> {
+        self.stamp.map(|stamp| Duration::from_secs(stamp % (1 << TIME_BITS)))
     }
 }
 

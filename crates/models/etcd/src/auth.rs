@@ -70,9 +70,12 @@ impl From<Change> for synod_auth::Change {
                 options: add.options.unwrap_or_default(),
             },
             Change::UserDelete(delete) => Self::DeleteUser { user: delete.name },
-            Change::UserChangePassword(new) => {
-                Self::ChangePassword { user: new.name, hash: new.password, sasl_secret: new.sasl_secret }
-            }
+            Change::UserChangePassword(new) => Self::ChangePassword {
+                user: new.name,
+                hash: new.password,
+                sasl_secret: new.sasl_secret,
+                keep_old_until: new.keep_old_until,
+            },
             Change::UserGrantRole(grant) => Self::GrantRole { user: grant.user, role: grant.role },
             Change::UserRevokeRole(revoke) => Self::RevokeRole { user: revoke.name, role: revoke.role },
             Change::RoleAdd(add) => Self::AddRole { role: add.name },

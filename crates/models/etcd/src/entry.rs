@@ -8,8 +8,10 @@
 //! | `23` | the three [`CommandLimits`] in eight bytes each, and the command. It may be inside `21` or `22` |
 //! | `24` | a copy of all users and roles, from the first group of the cluster |
 //! | `25` | the [`Verified`] content of a token that ends. It needs cluster version 4 |
+//! | `26` | a time in seconds since 1970, in eight bytes, up to which old passwords expire. It needs version 4 |
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -33,6 +35,7 @@ const CHECKED_WITH_USER: u8 = 0x22;
 const LIMITED: u8 = 0x23;
 const COPY: u8 = 0x24;
 const LOGOUT: u8 = 0x25;
+const EXPIRY: u8 = 0x26;
 const REVISION_BYTES: usize = 8;
 
 /// Encodes a change to users and roles for the log. Passwords must be hashes.
@@ -111,25 +114,29 @@ pub fn entry_content(entry: Bytes) -> Bytes {
 
 /// Returns the cluster version that an entry needs, or `None` if [`Store::apply_entry`] cannot decode it.
 pub(crate) fn required_version(entry: &Bytes) -> Option<u8> {
-    match logout_of(entry) {
-        Some(_) => Some(Versions::SECOND),
-        None => is_decodable(entry).then_some(Versions::FIRST),
+    if logout_of(entry).is_some() || expiry_of(entry).is_some() {
+        return Some(Versions::SECOND);
     }
+    if entry.first() == Some(&COPY) {
+        return Auth::default().replace(entry.slice(1..), Versions::FIRST).ok().map(|_| Versions::FIRST);
+    }
+    let entry = split(entry).map_or_else(|| entry.clone(), |(_, _, rest)| rest);
+    if entry.first() == Some(&CHANGE) {
+        return Some(match AuthChange::decode(&entry[1..]).ok()?.change? {
+            Change::UserChangePassword(change) if change.keep_old_until > 0 => Versions::SECOND,
+            _ => Versions::FIRST,
+        });
+    }
+    Command::decode(split_limits(entry).1).ok().map(|_| Versions::FIRST)
 }
 
 fn logout_of(entry: &Bytes) -> Option<Verified> {
     (entry.first() == Some(&LOGOUT)).then(|| Verified::from_bytes(entry.slice(1..)).ok())?
 }
 
-fn is_decodable(entry: &Bytes) -> bool {
-    if entry.first() == Some(&COPY) {
-        return Auth::default().replace(entry.slice(1..)).is_ok();
-    }
-    let entry = split(entry).map_or_else(|| entry.clone(), |(_, _, rest)| rest);
-    if entry.first() == Some(&CHANGE) {
-        return AuthChange::decode(&entry[1..]).is_ok_and(|it| it.change.is_some());
-    }
-    Command::decode(split_limits(entry).1).is_ok()
+fn expiry_of(entry: &[u8]) -> Option<Duration> {
+    let seconds = entry.strip_prefix(&[EXPIRY])?.try_into().ok()?;
+    Some(Duration::from_secs(u64::from_be_bytes(seconds)))
 }
 
 /// Splits a checked entry into its revision, its user if it names one, and the rest.
@@ -183,6 +190,11 @@ pub fn logout_entry(token: &Verified) -> Bytes {
     [&[LOGOUT][..], &token.to_bytes()].concat().into()
 }
 
+/// Returns a log entry that ends the old passwords which have expired at `wall`, the time since 1970.
+pub fn expiry_entry(wall: Duration) -> Bytes {
+    [&[EXPIRY][..], &wall.as_secs().to_be_bytes()].concat().into()
+}
+
 /// Checks that nothing has changed since a command was permitted.
 fn admit(auth: &Auth, checked: Option<u64>, needs_user: bool) -> Result<(), Refusal> {
     match checked {
@@ -208,8 +220,10 @@ impl<M: OrderedMap> Store<M> {
     pub fn apply_entry(&mut self, entry: Bytes) -> Result<Response, Error<M::Error>> {
         let writes = match logout_of(&entry) {
             Some(token) => Some(self.auth.log_out(&token)),
-            None if entry.first() == Some(&COPY) => Some(self.auth.replace(entry.slice(1..))?),
-            None => None,
+            None if entry.first() == Some(&COPY) => {
+                Some(self.auth.replace(entry.slice(1..), self.cluster_version)?)
+            }
+            None => expiry_of(&entry).map(|wall| self.auth.expire_old_passwords(wall)),
         };
         if let Some(writes) = writes {
             for (key, value) in writes {

@@ -106,6 +106,13 @@ impl<M: OrderedMap> Store<M> {
         Ok(())
     }
 
+    /// Same as [`Auth::inherit_key`](synod_auth::Auth::inherit_key), for a state that has no log.
+    pub fn inherit_key(&mut self, public_key: [u8; 32]) {
+        for (key, value) in self.auth.inherit_key(public_key) {
+            self.map.write(key, value);
+        }
+    }
+
     /// Ends an import. `compacted` is the revision of the other store's last compaction, if there was one.
     ///
     /// # Errors

@@ -107,7 +107,8 @@ pub use browse::{Listing, Size, is_lock_key};
 pub use budget::{CommandLimits, KEY_VALUE_OVERHEAD_BYTES, MESSAGE_BYTES_MAX};
 pub use command::{Command, CommandKind, Outcome, Response, message_len};
 pub use entry::{
-    change_entry, checked_entry, checked_lease_entry, copy_entry, entry_content, limited_entry, logout_entry,
+    change_entry, checked_entry, checked_lease_entry, copy_entry, entry_content, expiry_entry, limited_entry,
+    logout_entry,
 };
 pub use export::{Readable, StoredChange};
 pub use granting::LEASE_TTL_MAX;

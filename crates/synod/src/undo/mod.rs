@@ -57,6 +57,8 @@ pub struct Undo {
     /// Backup to read, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
+    #[command(flatten)]
+    pub decryption: snapshot::Decryption,
     /// Read the cluster's own state just before this time, which needs a zone: 2026-12-20T10:20:13Z
     #[arg(long, value_name = "TIMESTAMP", value_parser = timestamp)]
     #[arg(conflicts_with_all = ["from", "zookeeper", "consul"])]

@@ -54,6 +54,41 @@ fn commands_need_a_user_once_permissions_are_checked() {
 }
 
 #[test]
+fn a_backup_user_saves_an_encrypted_backup_without_secrets_for_sasl() {
+    synod_testkit::require("age");
+    let demo = Demo::steady("backup-user");
+    let folder = tempfile::tempdir().expect("a directory");
+    let script = "set -e
+        age-keygen -o key && echo secret > password && echo new > new
+        synod user create root --role root --password-file password --sasl
+        synod role create backup && synod role grant backup backups
+        synod user create cron --role backup --password-file password
+        synod auth enable
+        export SYNOD_USER=cron:secret
+        synod user passwd cron --password-file new --keep-old 1h
+        synod snapshot save a.age --recipient $(age-keygen -y key)
+        synod snapshot status a.age && exit 1
+        synod get k && exit 1
+        synod snapshot save - --from a.age | synod snapshot status - --identity key
+        age --decrypt -i key -o plain a.age
+        synod snapshot restore a.age --identity key --data-dir restored";
+    let program = std::path::Path::new(env!("CARGO_BIN_EXE_synod"));
+    let path = format!("{}:{}", program.with_file_name("").display(), std::env::var("PATH").expect("a path"));
+    let mut bash = crate::documents::bash(script);
+    let output = bash.current_dir(&folder).env("PATH", path).env("SYNOD_ENDPOINTS", &demo.endpoints).output();
+    let output = output.expect("bash runs");
+    assert!(output.status.success(), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(r#"no SASL secret of the user "root""#),
+        "{output:?}"
+    );
+
+    let plain = std::fs::read(folder.path().join("plain")).expect("a file");
+    let secret = synod_zookeeper::sasl::secret("root", "secret");
+    assert!(!plain.windows(secret.len()).any(|bytes| bytes == secret));
+}
+
+#[test]
 fn a_role_from_the_command_line_decides_about_keyspaces_and_transactions() {
     let demo = Demo::steady("roles");
     run(&demo, "keyspace create till --consistency linearizable");

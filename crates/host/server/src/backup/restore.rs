@@ -226,7 +226,15 @@ pub(super) fn build(
             "The backup has no credentials of Consul's check {id:?}: register it again at the member {node}."
         )
     });
-    let incomplete = incomplete.chain(checks).collect();
+    let users = machine.users().lacking_sasl().map(|name| {
+        format!("The backup has no SASL secret of the user {name:?}: run `synod user passwd --sasl` for it.")
+    });
+    let inactive = registration::are_inactive(machine.registry()).then(|| {
+        "The new cluster calls no participant, so a drill is safe. Once the old cluster is gone for good, run \
+         `synod participant activate`."
+            .to_owned()
+    });
+    let incomplete = inactive.into_iter().chain(incomplete).chain(checks).chain(users).collect();
     new.finish(machine, &weak, &identity)?;
     Ok(Built {
         charter: identity.charter,

@@ -41,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) compacted: Revision,
     pub(crate) leases: Leases,
     pub(crate) auth: Auth,
+    /// The [key](synod_service::backup::inherited_key) that a restored cluster inherits.
+    pub(crate) public_key: Option<[u8; 32]>,
     /// Contents of the causal and eventual keyspaces, in ascending order of their ids.
     pub(crate) keyspaces: Vec<(KeyspaceId, Contents)>,
     /// Names of the members that may have further writes to those keyspaces.
@@ -85,7 +87,7 @@ pub(crate) fn write(
     let read = move |from: &Bytes| read(from).map_err(|error| ExportError::Unreadable(error.to_string()));
     let mut sorter = Sorter::new(sorted);
     sort_changes(&read, context.compacted, &mut sorter, &mut check)?;
-    sort_own(&read, &mut sorter, &mut check)?;
+    sort_own(&read, context.public_key, &mut sorter, &mut check)?;
 
     // The names of the buckets ascend. Those of alarms and of the old cluster's members are empty.
     let mut writer = Writer::begin(ScratchFile::new(database))?;
@@ -175,6 +177,7 @@ fn complete_change(sorted: Vec<u8>, large_values: &mut LargeValues<'_>) -> io::R
 /// Passes everything that etcd does not have to the sorter. The keys are greater than those of all changes.
 fn sort_own<C: Fn() -> io::Result<()>>(
     read: ReadPart<'_>,
+    public_key: Option<[u8; 32]>,
     sorter: &mut Sorter,
     check: &mut Check<C>,
 ) -> io::Result<()> {
@@ -190,7 +193,7 @@ fn sort_own<C: Fn() -> io::Result<()>>(
         }
         let Some((key, value)) = pair else { return Ok(()) };
         put_bytes(&mut part, &key);
-        put_bytes(&mut part, &without_credentials(&key, value).map_err(invalid)?);
+        put_bytes(&mut part, &without_credentials(&key, value, public_key).map_err(invalid)?);
     }
 }
 
@@ -221,9 +224,10 @@ fn write_auth<F: Write + Seek>(writer: &mut Writer<F>, auth: &Auth) -> io::Resul
     roles.end()?;
     let mut users = writer.bucket("authUsers");
     for name in auth.users() {
-        // etcd does not have these fields.
+        // etcd has only these fields.
         let user = auth.user(&name).map(|user| {
-            User { since: 0, created: 0, sasl_secret: Bytes::new(), ..user.clone() }.encode_to_vec()
+            let User { name, password, roles, options, .. } = user.clone();
+            User { name, password, roles, options, ..User::default() }.encode_to_vec()
         });
         users.put(name.into_bytes(), user.unwrap_or_default())?;
     }

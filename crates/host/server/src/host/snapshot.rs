@@ -26,6 +26,7 @@ use synod_replica::bootstrap::record_of;
 use synod_replica::disk_space::Reserve;
 use synod_replica::identity::Admission;
 use synod_runtime::os::clock;
+use synod_service::backup::inherited_key;
 use synod_service::member::Limit;
 use synod_service::member::etcd::{MINOR_VERSION, Response};
 use tokio::sync::mpsc;
@@ -200,6 +201,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
     exporter.cut(state.keyspaces())?;
     let store = state.store();
     let taken = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let public_key = inherited_key(&state, member.config.cluster_id(), metadata.version);
     let header = Header {
         charter: member.config.identity().charter.clone(),
         metadata,
@@ -214,6 +216,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         compacted: store.compacted_revision(),
         leases: store.leases().clone(),
         auth: store.auth().clone(),
+        public_key,
         keyspaces,
         unreported,
         protections: member.config.protections().into_iter().collect(),

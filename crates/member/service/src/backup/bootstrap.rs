@@ -4,8 +4,10 @@
 //! When that is complete, the host gives the directory an empty log and the returned identity. After an error
 //! it must drop the state. Every further founder in the charter gets a copy of the state.
 
+use super::inherited_key;
 use super::lost_history::{Skip, skip_cluster_ids};
 use crate::Machine;
+use crate::member::transactions::registration;
 use synod_auth::Issuer;
 use synod_keyspaces::processes::{OfflineError, Unfinished, coordinator_of};
 use synod_keyspaces::{GroupId, GroupKey, Keyspaces, PendingRecovery, Predecessor, Secret};
@@ -80,7 +82,8 @@ pub enum BootstrapError {
 ///
 /// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
 /// id that its causal and eventual keyspaces know. They may have heard of a new member before the log. The
-/// cluster's secret is combined with `salt`, so that the holders of the backup cannot sign logins.
+/// cluster's secret is combined with `salt`, so that the holders of the backup cannot sign logins. Its
+/// participants are [inactive](registration::are_inactive), because the old cluster may still use them.
 ///
 /// # Errors
 /// [`BootstrapError`].
@@ -106,6 +109,7 @@ pub fn restore(
     if let Some(Secret(old)) = machine.registry().secret() {
         machine.keyspaces_mut().replace_secret(Secret([old[0] ^ salt[0], old[1] ^ salt[1]]));
     }
+    machine.keyspaces_mut().replace_descriptions(registration::deactivated);
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine, &metadata)?;
     let [only] = &new.members[..] else {
@@ -174,6 +178,9 @@ pub fn recover(
             machine.keyspaces_mut().withhold_lost_aborts(coordinator_of(old.charter.cluster), skipped)?;
             let pending = PendingRecovery { intact_until, without: omitted.groups.clone() };
             succeed_group(machine.keyspaces_mut(), old.charter.cluster, secret, pending)?;
+            if let Some(key) = inherited_key(machine, old.charter.cluster, metadata.version) {
+                machine.store_mut().inherit_key(key);
+            }
             machine.keyspaces_mut().replace_secret(secret);
             Ok(skip.revisions(machine, metadata)?)
         })

@@ -1,22 +1,44 @@
-//! Removal of credentials from a backup, because backups leave the machines and are not encrypted.
+//! Removal of credentials from a backup, because backups leave the machines, and need no administrator.
 //!
 //! A participant loses its passwords, header values and private key, and is
 //! [marked](registration::lacks_credentials) until it is registered again, and so is a check of
 //! [Consul](synod_consul::without_credentials). The secrets that the cluster has drawn itself are replaced by
 //! their hashes, so that they do not open the cluster that the backup is from.
+//! [Users](synod_auth::without_credentials) lose their secrets for SASL.
 
 use super::ExportError;
+use crate::Machine;
 use crate::member::transactions::{REPLY_SCHEME, registration};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use synod_api::participants::Registration;
+use synod_auth::Issuer;
 use synod_keyspaces::Secret;
+use synod_replica::{ClusterId, Versions};
 
-/// Returns the value that a backup has for one of the [`OtherPairs`](super::OtherPairs).
+/// Returns the public key that the successor of a cluster [inherits](synod_auth::Auth::has_inherited), if
+/// any. `version` is the cluster's.
+pub fn inherited_key(machine: &Machine, cluster: ClusterId, version: u8) -> Option<[u8; 32]> {
+    let has_tickets = version >= Versions::SECOND && machine.users().revision() > 1;
+    machine
+        .registry()
+        .secret()
+        .filter(|_| has_tickets)
+        .map(|secret| Issuer::new(secret.0, cluster.0).public())
+}
+
+/// Returns the value that a backup has for one of the [`OtherPairs`](super::OtherPairs). `public_key` is the
+/// result of [`inherited_key`].
 ///
 /// # Errors
 /// The value cannot be decoded.
-pub fn without_credentials(key: &[u8], value: Bytes) -> Result<Bytes, ExportError> {
+pub fn without_credentials(
+    key: &[u8],
+    value: Bytes,
+    public_key: Option<[u8; 32]>,
+) -> Result<Bytes, ExportError> {
+    let value = synod_auth::without_credentials(key, value, public_key)
+        .map_err(|why| ExportError::Damaged(why.to_string()))?;
     let secret = |Secret(words)| Secret(successor(words.map(u64::to_le_bytes).as_flattened()));
     synod_keyspaces::without_credentials(key, value, public_description, secret)
         .and_then(|value| synod_consul::without_credentials(key, value))
@@ -24,6 +46,8 @@ pub fn without_credentials(key: &[u8], value: Bytes) -> Result<Bytes, ExportErro
 }
 
 fn public_description(description: &Bytes) -> Bytes {
+    // The restore marks it again.
+    let description = &registration::activated(description);
     let Ok(mut registration) = serde_json::from_slice(description) else {
         // A marked one has no credentials. In any other, this release cannot find them.
         return registration::lacks_credentials(description).map_or_else(Bytes::new, |_| description.clone());

@@ -16,6 +16,6 @@ mod lost_history;
 
 pub use bootstrap::{BootstrapError, FIRST_MEMBER, NewCluster, Omitted, recover, restore, restore_etcd};
 pub use conversion::{ConversionError, maybe_convert};
-pub use credentials::without_credentials;
+pub use credentials::{inherited_key, without_credentials};
 pub use export::{Changes, ExportError, LargeValues, OtherPairs, ReadPart};
 pub use lost_history::{InvalidBump, RevisionBump, Skip};

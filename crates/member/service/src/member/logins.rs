@@ -17,7 +17,9 @@ use super::{Caller, Completion, Context, Effect, EffectTicket, Rejection, TaskId
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Poll, ready};
 use std::time::Duration;
-use synod_auth::{Auth, Issuer, KnownPasswords, Login, Password, Proof, Token, UsedTokens, Verified};
+use synod_auth::{
+    Auth, Credential, Issuer, KnownPasswords, Login, Password, Proof, Token, UsedTokens, Verified,
+};
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::session::WAIT;
 use synod_protocols::Time;
@@ -33,8 +35,9 @@ const USERS_MAX: usize = 1_024;
 const CACHED_PER_HASH: u32 = 16;
 /// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum time between two logouts of one user. Each makes all requests in progress begin again.
-const LOGOUT_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum time between two logouts or password changes of one user. Each makes all requests in progress begin
+/// again.
+const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// State of authentication at this member.
 #[derive(Default)]
@@ -47,8 +50,8 @@ pub(super) struct Logins {
     returning: BTreeMap<String, Hosts>,
     /// The hosts that have sent a wrong password.
     failed: Hosts,
-    /// The earliest time of the next logout, for the users who have had one recently.
-    next_logouts: BTreeMap<String, Time>,
+    /// The earliest time of the next logout or password change, for the users who have had one recently.
+    next_changes: BTreeMap<String, Time>,
 
     hashes_max: usize,
     /// The host's work: comparisons, and hashes of new passwords.
@@ -84,7 +87,7 @@ impl Logins {
         let Some(comparison) = self.hashing.remove(&completion.id()) else { return };
         match (comparison, completion.get()) {
             (Some(Comparison { host, user, password, hash: Some(hash) }), Some(true)) => {
-                self.passwords.insert(&user, &password, &hash);
+                self.passwords.insert(&password, &hash);
                 if self.returning.len() >= USERS_MAX {
                     self.returning.pop_first();
                 }
@@ -96,11 +99,11 @@ impl Logins {
         self.grant(tasks);
     }
 
-    /// Returns the time at which a user may end a token.
-    pub(super) fn schedule_logout(&mut self, now: Time, user: &str) -> Time {
-        self.next_logouts.retain(|_, next| *next > now);
-        let next = self.next_logouts.entry(user.to_owned()).or_insert(now);
-        std::mem::replace(next, *next + LOGOUT_PAUSE)
+    /// Returns the time at which a user may end a token, or change their password.
+    pub(super) fn schedule_change(&mut self, now: Time, user: &str) -> Time {
+        self.next_changes.retain(|_, next| *next > now);
+        let next = self.next_changes.entry(user.to_owned()).or_insert(now);
+        std::mem::replace(next, *next + CHANGE_PAUSE)
     }
 
     pub(super) fn leave_queue(&mut self, task: TaskId, tasks: &mut Tasks) {
@@ -140,15 +143,20 @@ impl Logins {
         Account { share, client: Client::User(name.into()), host, connection: caller.connection }
     }
 
-    /// True if a password is cached. Remembers the result for its host.
-    fn try_cache(&mut self, host: Host, user: &str, password: &Password, hash: Option<&str>) -> bool {
-        let is_cached = hash.is_some_and(|hash| self.passwords.contains(user, password, hash));
+    /// Returns the revision of a login with a cached password. Remembers the result for its host.
+    fn try_cache<'a>(
+        &mut self,
+        host: Host,
+        (user, password): (&str, &Password),
+        mut valid: impl Iterator<Item = Credential<'a>>,
+    ) -> Option<u64> {
+        let cached = valid.find(|it| self.passwords.contains(password, it.hash));
         match self.returning.get_mut(user) {
-            Some(hosts) if is_cached => hosts.insert(host),
+            Some(hosts) if cached.is_some() => hosts.insert(host),
             Some(hosts) => hosts.remove(host),
             None => {}
         }
-        is_cached
+        cached.map(|it| it.revision)
     }
 }
 
@@ -214,7 +222,7 @@ impl Identification {
             *login = match proof {
                 Proof::Verified(verified) => Login::Token(Some(verified.clone())),
                 Proof::Token(text) => Login::Token(open_token(cx, text)),
-                Proof::Ticket(text) => Login::Password(tickets::verify(cx.state().users(), text)),
+                Proof::Ticket(text) => Login::Password(tickets::verify(cx, text)),
                 Proof::Password { user, password } => {
                     Login::Password(ready!(self.password.poll(cx, user, password))?)
                 }
@@ -253,14 +261,16 @@ fn wait_for(cx: &Context<'_>, proof: &Proof) -> Option<Wait> {
     Some(Wait::Users(Refresh::best_effort(cx)))
 }
 
-/// The comparison of one password with its user's current hash.
+/// The comparison of one password with each of its user's valid hashes in turn.
 #[derive(Default)]
 pub(super) struct PasswordCheck {
     hashing: Hashing<bool>,
     /// The hash that the host compares the password with.
     hash: Option<String>,
-    /// Result of the comparison with `hash`.
-    result: Option<bool>,
+    /// True if the password matches `hash`.
+    is_right: bool,
+    /// The hashes that it does not match. `None` stands for the comparison that hides an unknown user.
+    refuted: Vec<Option<String>>,
 }
 
 impl PasswordCheck {
@@ -274,10 +284,9 @@ impl PasswordCheck {
         // The user may get another password during a comparison, so each one is followed by a new look.
         loop {
             if self.hashing.pending.is_none()
-                && let Some(is_right) = ready!(self.look_up(cx, user, password))?
+                && let Some(revision) = ready!(self.look_up(cx, user, password))?
             {
                 self.hashing.leave_queue(cx);
-                let revision = cx.state().users().checked().filter(|_| is_right);
                 return Poll::Ready(Ok(revision.map(|revision| Verified {
                     user: user.to_owned(),
                     revision,
@@ -300,41 +309,53 @@ impl PasswordCheck {
                 };
                 cx.services.logins.hashing.insert(ticket.id(), Some(comparison));
             }
-            let is_right = ready!(progress)?;
-            self.result = Some(is_right && self.hash.is_some());
+            self.is_right = ready!(progress)? && self.hash.is_some();
+            if !self.is_right {
+                self.refuted.push(self.hash.take());
+            }
         }
     }
 
-    /// Returns the result if it needs no hash. Otherwise the task has its turn to start one.
+    /// Returns the result if it needs no hash: the revision of the login, if the password is right. Otherwise
+    /// the task has its turn to start one.
     fn look_up(
         &mut self,
         cx: &mut Context<'_>,
         user: &str,
         password: &Password,
-    ) -> Poll<Result<Option<bool>, Rejection>> {
+    ) -> Poll<Result<Option<Option<u64>>, Rejection>> {
+        let wall = cx.wall_time();
         let users = cx.replica.machine().users();
         if !users.is_enabled() {
-            return Poll::Ready(Ok(Some(false)));
+            return Poll::Ready(Ok(Some(None)));
         }
-        let hash = users.password_hash(user);
-        if self.result.is_some() && hash == self.hash.as_deref() {
-            return Poll::Ready(Ok(self.result));
+        let valid = || users.credentials(user, wall);
+        if let Some(matched) = valid().find(|it| self.is_right && Some(it.hash) == self.hash.as_deref()) {
+            return Poll::Ready(Ok(Some(Some(matched.revision))));
         }
+        let is_refuted = |hash| self.refuted.iter().any(|it| it.as_deref() == Some(hash));
+        let hash = valid().map(|it| it.hash).find(|hash| !is_refuted(*hash));
+        if hash.is_none() && !self.refuted.is_empty() {
+            return Poll::Ready(Ok(Some(None)));
+        }
+
         let host = cx.task.caller.host();
         let logins = &mut cx.services.logins;
         if self.hashing.queued_until.is_none() {
             let account = logins.account(&cx.task.caller, user, users);
-            if account.share == Share::Renewal && logins.try_cache(host, user, password, hash) {
-                return Poll::Ready(Ok(Some(true)));
+            if account.share == Share::Renewal
+                && let Some(revision) = logins.try_cache(host, (user, password), valid())
+            {
+                return Poll::Ready(Ok(Some(Some(revision))));
             }
             self.hashing.account = Some(account);
         }
 
         self.hash = hash.map(str::to_owned);
-        self.result = None;
+        self.is_right = false;
         ready!(self.hashing.turn(cx))?;
-        let is_cached = cx.services.logins.try_cache(host, user, password, self.hash.as_deref());
-        Poll::Ready(Ok(is_cached.then_some(true)))
+        let valid = cx.replica.machine().users().credentials(user, wall);
+        Poll::Ready(Ok(cx.services.logins.try_cache(host, (user, password), valid).map(Some)))
     }
 }
 

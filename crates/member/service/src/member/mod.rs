@@ -24,6 +24,7 @@ mod limit;
 mod logins;
 pub mod maintenance;
 pub mod members;
+mod passwords;
 mod policy;
 mod quotas;
 mod reads;
@@ -158,6 +159,7 @@ impl Member {
             activity: activity::Activity::default(),
             deletions: deletions::Deletions::start(&mut tasks),
         };
+        tasks.spawn(passwords::Expiry::default());
         members::publish(&config, &mut tasks);
         upgrade::start(&config, &mut tasks);
         Member { config, services, tasks, conditions: Conditions::default(), inputs: Vec::new() }

@@ -7,7 +7,7 @@ pub struct UserAddOptions {
     pub no_password: bool,
 }
 /// A user as stored in the replicated state.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
     /// Name of the user.
     #[prost(bytes = "bytes", tag = "1")]
@@ -31,9 +31,29 @@ pub struct User {
     /// is 0 before cluster version 4.
     #[prost(uint64, tag = "1003")]
     pub created: u64,
+    /// Synod only: the previous password, while it is still valid. There is at most one, and none before
+    /// cluster version 4.
+    #[prost(message, repeated, tag = "1004")]
+    pub old_passwords: ::prost::alloc::vec::Vec<OldPassword>,
+}
+/// Synod only: a password that stays valid for a while after it was replaced.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OldPassword {
+    /// Its hash, made by bcrypt.
+    #[prost(string, tag = "1")]
+    pub hash: ::prost::alloc::string::String,
+    /// Its secret for ZooKeeper's SASL, if it had one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sasl_secret: ::prost::bytes::Bytes,
+    /// Revision of users and roles at which the user got it.
+    #[prost(uint64, tag = "3")]
+    pub since: u64,
+    /// Time at which it expires, in seconds since 1970.
+    #[prost(uint64, tag = "4")]
+    pub until: u64,
 }
 /// Synod only: settings as stored in the replicated state.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Settings {
     /// True if permissions are checked.
     #[prost(bool, tag = "1")]
@@ -44,6 +64,10 @@ pub struct Settings {
     /// Revision at which permissions were last enabled. Earlier tokens are invalid.
     #[prost(uint64, tag = "3")]
     pub since: u64,
+    /// Public keys of the clusters from which this one was restored or recovered, newest first. They verify
+    /// the tickets of agents. There are none before cluster version 4.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub inherited_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Permission to read or write a range of keys, or to use another part of Synod.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -136,6 +160,8 @@ pub enum Scope {
     MemberCertificate = 7,
     /// Approving and refusing the steps of sagas that have the permission's name.
     Approval = 11,
+    /// Taking backups. It needs cluster version 4.
+    Backups = 12,
     /// A range of Consul's keys.
     ConsulKeys = 16,
     /// Consul's sessions.
@@ -159,6 +185,7 @@ impl Scope {
             Self::Coordinator => "COORDINATOR",
             Self::MemberCertificate => "MEMBER_CERTIFICATE",
             Self::Approval => "APPROVAL",
+            Self::Backups => "BACKUPS",
             Self::ConsulKeys => "CONSUL_KEYS",
             Self::ConsulSessions => "CONSUL_SESSIONS",
             Self::ConsulCatalog => "CONSUL_CATALOG",
@@ -176,6 +203,7 @@ impl Scope {
             "COORDINATOR" => Some(Self::Coordinator),
             "MEMBER_CERTIFICATE" => Some(Self::MemberCertificate),
             "APPROVAL" => Some(Self::Approval),
+            "BACKUPS" => Some(Self::Backups),
             "CONSUL_KEYS" => Some(Self::ConsulKeys),
             "CONSUL_SESSIONS" => Some(Self::ConsulSessions),
             "CONSUL_CATALOG" => Some(Self::ConsulCatalog),

@@ -1176,6 +1176,12 @@ pub struct AuthUserChangePasswordRequest {
     /// Synod only: as in UserAdd. Without it, SASL is disabled, because the old password must not stay valid.
     #[prost(bytes = "bytes", tag = "1001")]
     pub sasl_secret: ::prost::bytes::Bytes,
+    /// Synod only: seconds for which the previous password stays valid.
+    #[prost(uint64, tag = "1002")]
+    pub keep_old_seconds: u64,
+    /// Synod only: the end of that time in seconds since 1970. The member sets it for the log.
+    #[prost(uint64, tag = "1003")]
+    pub keep_old_until: u64,
 }
 /// Response to UserChangePassword.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

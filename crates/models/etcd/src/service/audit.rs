@@ -91,6 +91,10 @@ fn of_users(change: &Change) -> String {
         Change::Enable(_) | Change::Disable(_) => "permissions".to_owned(),
         Change::UserAdd(add) => with_password(&add.name, &add.sasl_secret),
         Change::UserDelete(delete) => format!("user {}", delete.name),
+        Change::UserChangePassword(change) if change.keep_old_seconds > 0 => {
+            let user = with_password(&change.name, &change.sasl_secret);
+            format!("{user}, keeping the old password for {} s", change.keep_old_seconds)
+        }
         Change::UserChangePassword(change) => with_password(&change.name, &change.sasl_secret),
         Change::UserGrantRole(grant) => format!("role {} to user {}", grant.role, grant.user),
         Change::UserRevokeRole(revoke) => format!("role {} from user {}", revoke.role, revoke.name),

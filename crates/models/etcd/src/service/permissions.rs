@@ -2,10 +2,11 @@
 //!
 //! A member looks a call up in [`PERMISSIONS`] before it dispatches it, and refuses it if it has no entry.
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
-//! those of its newest patch releases. `docs/reference/permissions.md` explains them to users.
+//! those of its newest patch releases, except that a backup and a change of one's own password need no
+//! administrator. `docs/reference/permissions.md` explains them to users.
 
-use Access::{Admin, AdminOrOwn, Keys, Open, User};
-use synod_auth::{Access, Route};
+use Access::{Admin, AdminOrOwn, Any, Keys, Open, User};
+use synod_auth::{Access, Route, Scope};
 
 /// All gRPC calls by their path.
 pub const PERMISSIONS: &[(&str, Access)] = &[
@@ -38,7 +39,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.Maintenance/Defragment", Admin),
     ("/etcdserverpb.Maintenance/Hash", Admin),
     ("/etcdserverpb.Maintenance/HashKV", Admin),
-    ("/etcdserverpb.Maintenance/Snapshot", Admin),
+    ("/etcdserverpb.Maintenance/Snapshot", Any(Scope::Backups)),
     ("/etcdserverpb.Maintenance/MoveLeader", Admin),
     ("/etcdserverpb.Maintenance/Downgrade", Admin),
     ("/grpc.health.v1.Health/Check", Open),
@@ -51,7 +52,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.Auth/UserGet", AdminOrOwn),
     ("/etcdserverpb.Auth/UserList", Admin),
     ("/etcdserverpb.Auth/UserDelete", Admin),
-    ("/etcdserverpb.Auth/UserChangePassword", Admin),
+    ("/etcdserverpb.Auth/UserChangePassword", AdminOrOwn),
     ("/etcdserverpb.Auth/UserGrantRole", Admin),
     ("/etcdserverpb.Auth/UserRevokeRole", Admin),
     ("/etcdserverpb.Auth/RoleAdd", Admin),

@@ -15,6 +15,7 @@ use crate::proto::etcdserverpb::{
 use crate::validate::validate_read_txn;
 use crate::{Command, CommandKind, Limits, Refusal, Revision, Store, validate, validate_range};
 use bytes::Bytes;
+use synod_auth::Scope;
 use synod_replica::model::SharedMap;
 
 /// A call that the host executes once it is permitted, because it needs files, links or secrets.
@@ -191,10 +192,15 @@ impl Body {
             || self.lists_alarms()
     }
 
-    /// True if it needs the role `root`, and belongs in the audit log. `access` is that of its method.
+    /// True if it belongs in the audit log. `access` is that of its method.
     pub fn is_administrative(&self, access: Access) -> bool {
-        let changes_alarm = matches!(self, Body::Host(_)) && !self.lists_alarms();
-        access == Access::Admin || access == Access::AdminOrOwn && changes_alarm
+        match access {
+            Access::Admin | Access::Any(Scope::Backups) => true,
+            Access::AdminOrOwn => {
+                matches!(self, Body::Host(_) | Body::ChangeUsers(_)) && !self.lists_alarms()
+            }
+            _ => false,
+        }
     }
 
     /// True if it may delete a range of keys, which the audit log records.
@@ -296,12 +302,15 @@ impl Body {
         }
     }
 
-    /// True if the request reads only its own user, one of that user's roles, or the alarms.
+    /// True if the request concerns only its own user or password, one of that user's roles, or the alarms.
     fn is_own(&self, auth: &Auth, user: Option<&str>) -> bool {
         match self {
             Body::Users(UsersQuery::User(asked)) => user == Some(&asked.name),
             Body::Users(UsersQuery::Role(asked)) => {
                 user.and_then(|user| auth.user(user)).is_some_and(|user| user.roles.contains(&asked.role))
+            }
+            Body::ChangeUsers(change) => {
+                matches!(&**change, Change::UserChangePassword(change) if user == Some(&change.name))
             }
             _ => self.lists_alarms(),
         }

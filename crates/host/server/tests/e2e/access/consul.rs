@@ -118,7 +118,7 @@ fn an_agent_stores_no_password_and_publishes_its_services_again_with_tickets() {
     until("both services return", || (count() == before).then_some(()));
 
     let file = file();
-    let ticket = &file[file.find("Ticket ").expect("a ticket")..][.."Ticket ".len() + 48];
+    let ticket = file[file.find("Ticket ").expect("a ticket")..].lines().next().expect("a line");
     assert_eq!(ask(member, "GET", "/v1/kv/k", &[("authorization", ticket)], "").status, 403);
 }
 

@@ -4,7 +4,7 @@
 use super::retry::Retry;
 use super::{Response, fetch_state, read_state, respond};
 use crate::member::sharing::STREAM_PART_BYTES;
-use crate::member::{self, Call, Context, Policy, Rejection};
+use crate::member::{self, Call, Context, Policy, Rejection, Ticket, session};
 use std::mem;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Login, NameKind, PermissionType, Route};
@@ -41,6 +41,8 @@ impl Call for HeartbeatCall {
 pub(super) struct AuthorizeCall {
     pub route: Route,
     pub retry: Retry,
+    /// The entry that creates the secret which signs tickets.
+    pub sealing: Option<Ticket>,
 }
 
 impl Call for AuthorizeCall {
@@ -50,13 +52,17 @@ impl Call for AuthorizeCall {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
-        ready!(self.retry.barrier(cx))?;
-        let users = cx.state().users();
-        let ticket = match cx.login() {
-            Login::Password(Some(it)) | Login::Token(Some(it)) => super::tickets::issue(users, &it.user),
+        if self.sealing.is_none() {
+            ready!(self.retry.barrier(cx))?;
+        }
+        let ticket = match cx.login().clone() {
+            Login::Password(Some(login)) | Login::Token(Some(login)) => {
+                ready!(session::ensure_seal(cx, &mut self.sealing))?;
+                super::tickets::issue(cx, &login)
+            }
             _ => None,
         };
-        respond(Response::Permissions(Permissions::of(users, cx.login().name()), ticket))
+        respond(Response::Permissions(Permissions::of(cx.state().users(), cx.login().name()), ticket))
     }
 }
 

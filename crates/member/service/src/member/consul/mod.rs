@@ -252,7 +252,9 @@ pub(super) fn call_for(request: Request) -> Box<dyn Call> {
             Operation::Heartbeat(sent) => {
                 Box::new(heartbeat::HeartbeatCall { route, exchange: heartbeat::Exchange::new(sent) })
             }
-            Operation::Authorize => Box::new(heartbeat::AuthorizeCall { route, retry: Default::default() }),
+            Operation::Authorize => {
+                Box::new(heartbeat::AuthorizeCall { route, retry: Default::default(), sealing: None })
+            }
             Operation::Describe => Box::new(agent::Describe(route)),
             Operation::Leave => Box::new(agent::Leave(route)),
         },

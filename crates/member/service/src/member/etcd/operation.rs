@@ -16,7 +16,8 @@ use crate::member::sharing::{work_of_bytes, work_of_keys};
 use crate::member::tickets::select;
 use crate::member::trial::{Bound, Measured};
 use crate::member::{
-    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, groups, requests,
+    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, groups, passwords,
+    requests,
 };
 use bytes::Bytes;
 use std::mem;
@@ -29,6 +30,7 @@ use synod_etcd::service::{
     Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, UsersQuery,
 };
 use synod_etcd::{Code, Command, Error, Limit, PastReads, Refusal, kv};
+use synod_protocols::Time;
 use synod_replica::model::VALUE_COST_MIN;
 use synod_replica::{ClientError, LeaseTime};
 
@@ -79,6 +81,8 @@ enum Stage {
     CatchingUp(Option<Ticket>),
 
     // A write.
+    /// A change of users waits until this time.
+    Pacing(Box<Change>, Time),
     Hashing(Box<Change>, Password, Hashing<String>),
     Proposing(Ticket<synod_etcd::Outcome>, Option<Reservation>),
 
@@ -264,6 +268,10 @@ impl Operation {
                     Stage::Authorizing { has_caught_up: true }
                 }
 
+                Stage::Pacing(change, turn) => {
+                    ready!(cx.until(*turn));
+                    change_users(cx, change, self.users)?
+                }
                 Stage::Hashing(change, password, hashing) => {
                     let hash =
                         ready!(hashing.poll(cx, |ticket| Effect::HashPassword(password.clone(), ticket)))?;
@@ -421,11 +429,13 @@ impl Operation {
                 let command = with_service(cx, |service| service.grant(*request))?;
                 ready!(self.propose(cx, &command))?.0
             }
-            Body::ChangeUsers(change) => match service::Password::of(change)? {
-                service::Password::Hashed(hash) => propose_users(cx, change, hash, self.users)?,
-                service::Password::Plain(text) => {
-                    Stage::Hashing(change.clone(), Password(text), Hashing::default())
+            Body::ChangeUsers(change) => match &**change {
+                Change::UserChangePassword(request) => {
+                    let mut request = request.clone();
+                    let turn = passwords::prepare(cx, &mut request)?;
+                    Stage::Pacing(Box::new(Change::UserChangePassword(request)), turn)
                 }
+                change => change_users(cx, change, self.users)?,
             },
 
             Body::Query(query, freshness) => Stage::Querying(maybe_barrier(cx, *freshness), query.clone()),
@@ -528,6 +538,15 @@ impl Operation {
     fn is_unary_use_of_store(&self) -> bool {
         self.rpc.kind == RpcKind::Unary && !matches!(self.body, Body::Host(_))
     }
+}
+
+fn change_users(cx: &mut Context<'_>, change: &Change, users: Option<u64>) -> Result<Stage, Refusal> {
+    Ok(match service::Password::of(change)? {
+        service::Password::Hashed(hash) => propose_users(cx, change, hash, users)?,
+        service::Password::Plain(text) => {
+            Stage::Hashing(Box::new(change.clone()), Password(text), Hashing::default())
+        }
+    })
 }
 
 /// Proposes a change of users or roles. The log refuses it if they have changed since it was permitted.

@@ -52,9 +52,9 @@ impl Logins {
 
     /// The handshake was a command, so this member knows every password that was set before it.
     fn verify_sasl(&mut self, cx: &mut Context<'_>, id: ConnectionId, proof: &sasl::Proof) {
-        let users = cx.state().users();
-        let Some(confirmation) = users.sasl_secret(&proof.user).and_then(|secret| proof.verify(&secret))
-        else {
+        let valid = cx.state().users().credentials(&proof.user, cx.wall_time());
+        let matched = valid.filter_map(|it| Some((proof.verify(&it.sasl_secret?)?, it.revision))).next();
+        let Some((confirmation, revision)) = matched else {
             let claim = Proof::Password { user: proof.user.clone(), password: Password(String::new()) };
             let result = AuditResult::Refused(AuthError::AuthFailed.to_string());
             return cx.notify(Notice::Audit(audit_entry(
@@ -66,11 +66,7 @@ impl Logins {
             )));
         };
 
-        let login = Login::Password(Some(Verified {
-            user: proof.user.clone(),
-            revision: users.revision(),
-            stamp: None,
-        }));
+        let login = Login::Password(Some(Verified { user: proof.user.clone(), revision, stamp: None }));
         cx.charge_to(&proof.user);
         self.sasl = Some((id, login.clone()));
         self.attempts.push_back(Attempt { login, ..Attempt::default() });

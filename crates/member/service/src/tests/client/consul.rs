@@ -4,6 +4,7 @@ use super::{Call, Client};
 use crate::member::consul::{Request, Response};
 use crate::member::{self, Output, Policy, Rejection};
 use bytes::Bytes;
+use synod_auth::{Access, Proof, Route};
 use synod_consul::api::{self, ENDPOINTS, Endpoint, ListEncoder, Rendering, Reply, Site, View, relayed};
 use synod_consul::{Agent, Query, Role};
 use synod_protocols::NodeId;
@@ -42,6 +43,25 @@ impl Client {
             (Output::Part(part), _) => panic!("only lists have parts: {part:?}"),
             (Output::End(result), rendering) => result.map(|response| render(response, rendering)),
         })
+    }
+
+    /// Returns the ticket that an agent gets for this client's login.
+    pub(crate) fn ticket(&self) -> String {
+        match self.ask_permissions() {
+            Ok(member::Response::Consul(Response::Permissions(_, Some(ticket)))) => ticket.0,
+            other => panic!("no ticket: {other:?}"),
+        }
+    }
+
+    /// True if a ticket counts as a login. A front end would accept it only for a publication.
+    pub(crate) fn accepts_ticket(&self, ticket: &str) -> bool {
+        Client { proof: Some(Proof::Ticket(ticket.to_owned())), ..self.clone() }.ask_permissions().is_ok()
+    }
+
+    fn ask_permissions(&self) -> Result<member::Response, Rejection> {
+        let route = Route { name: "permissions", access: Access::User };
+        let operation = api::Operation::Authorize;
+        self.open(member::Request::Consul(Request::Http { route, target: "".into(), operation })).response()
     }
 
     /// Looks up a name of the catalog, as DNS does.

@@ -4,6 +4,7 @@ mod candidates;
 mod consul;
 mod etcd;
 mod keyspaces;
+mod passwords;
 mod remote;
 mod revocation;
 mod sagas;

@@ -132,12 +132,13 @@ fn calls_about_the_cluster() -> Vec<Case> {
         grpc("grpc.health.v1.Health/Watch", &(), Nobody),
         grpc("Auth/UserGet", &pb::AuthUserGetRequest { name: "plain".into() }, User),
         grpc("Maintenance/Alarm", &disarm, Root),
+        grpc("Maintenance/Snapshot", &(), Grants(vec![named(Scope::Backups, "")])),
         grpc("Auth/UserAdd", &pb::AuthUserAddRequest { name: "plain".into(), ..Default::default() }, Root),
     ];
     let of_users = "Cluster/MemberList Maintenance/Status Maintenance/Alarm";
     let of_root = "KV/Compact Maintenance/Downgrade \
         Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberPromote \
-        Cluster/MemberUpdate Maintenance/Defragment Maintenance/Hash Maintenance/HashKV Maintenance/Snapshot \
+        Cluster/MemberUpdate Maintenance/Defragment Maintenance/Hash Maintenance/HashKV \
         Maintenance/MoveLeader Auth/UserGet Auth/UserList Auth/UserDelete Auth/UserChangePassword \
         Auth/UserGrantRole Auth/UserRevokeRole Auth/RoleAdd Auth/RoleGet Auth/RoleList Auth/RoleDelete \
         Auth/RoleGrantPermission Auth/RoleRevokePermission Auth/AuthStatus Auth/AuthEnable \
@@ -220,6 +221,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/participants/{participant}", "", Root),
         http("PUT /v1/participants/{participant}", json!({}), Root),
         http("DELETE /v1/participants/{participant}", "", Root),
+        http("POST /v1/activate-participants", "", Root),
         http("POST /v1/participant/messages", envelope, one(coordinator("bank", u64::MAX >> 1))),
         http("POST /v1/transactions", branches, with_work(Scope::Transactions)),
         http("GET /v1/transactions", "", one(scoped(Scope::Transactions, "", Read))),
@@ -293,7 +295,7 @@ fn refusal(client: &Client, Case(name, request, _): &Case) -> Option<String> {
 fn all_others(needed: Option<&Permission>) -> Vec<Permission> {
     let mut all = vec![keys("", "", Readwrite), keys("bank", "", Readwrite), keys("other", "", Readwrite)];
     all.extend(
-        [Scope::Transactions, Scope::Sagas, Scope::Events, Scope::MemberCertificate]
+        [Scope::Transactions, Scope::Sagas, Scope::Events, Scope::MemberCertificate, Scope::Backups]
             .map(|scope| named(scope, "")),
     );
     all.extend(["shop", "none", "bank"].map(|name| named(Scope::Participant, name)));
