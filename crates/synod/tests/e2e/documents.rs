@@ -114,8 +114,8 @@ const SPECIAL: &[(&str, How)] = &[
 const SHORT: [(&str, &str); 2] = [("--seeds", "2"), ("--for", "1s")];
 
 /// Tools whose commands are run, apart from `synod`. A command begins with one of these words.
-const TOOLS: [&str; 10] =
-    ["cargo", "cd", "bash", "curl", "etcdctl", "for", "date", "export", "mkdir", "source"];
+const TOOLS: [&str; 11] =
+    ["cargo", "cd", "bash", "curl", "etcdctl", "for", "date", "export", "mkdir", "source", "age-keygen"];
 
 /// Pages that only repeat the help and the descriptions in the code.
 const GENERATED: [&str; 2] = ["commands.md", "metrics.md"];
@@ -503,6 +503,7 @@ fn is_alone(command: &str) -> bool {
 
 #[test]
 fn every_command_of_the_documents_works() {
+    synod_testkit::require("age-keygen");
     synod_testkit::require("curl");
     synod_testkit::require("etcdctl");
     synod_testkit::require("python3");
@@ -572,7 +573,7 @@ fn the_example_of_cert_starts_a_cluster() {
 }
 
 /// Replaces the loopback addresses with these ports, in one pass: a new port may begin like an old one.
-pub(crate) fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
+pub(crate) fn with_addresses<const N: usize>(text: &str, ports: [&str; N], addresses: &[String]) -> String {
     const HOST: &str = "127.0.0.1:";
     let mut parts = text.split(HOST);
     let first = parts.next().unwrap_or_default().to_owned();

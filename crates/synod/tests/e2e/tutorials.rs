@@ -23,27 +23,32 @@ const END_OF_BLOCK: &str = "--- end of the block ---";
 #[test]
 fn a_secure_cluster_refuses_other_keys_and_survives_a_crash() {
     // On a busy machine, an election can leave a request without a response.
-    follow("secure-cluster", None, &[NO_ANSWER]);
+    follow("tutorials/secure-cluster", None, &[NO_ANSWER]);
 }
 
 #[test]
 fn a_transfer_from_python_happens_exactly_once() {
     require_python_with(&["httpcore2"]);
-    follow("python-transfer", Some(&Demo::steady("tutorial")), &[]);
+    follow("tutorials/python-transfer", Some(&Demo::steady("tutorial")), &[]);
 }
 
 #[test]
 fn etcd_is_replaced_and_put_back() {
     synod_testkit::require("etcd");
     synod_testkit::require("etcdctl");
-    follow("replace-etcd", None, &[NO_ANSWER]);
+    follow("tutorials/replace-etcd", None, &[NO_ANSWER]);
 }
 
 #[test]
 fn the_test_of_a_database_finds_its_bug() {
     synod_testkit::require("python3");
     // On a busy machine, a short run can miss the bug (0) or be inconclusive (2).
-    follow("test-your-database", None, &[0, 2]);
+    follow("tutorials/test-your-database", None, &[0, 2]);
+}
+
+#[test]
+fn a_standby_site_takes_over_and_hands_back() {
+    follow("how-to/standby-site", None, &[NO_ANSWER]);
 }
 
 #[test]
@@ -57,7 +62,7 @@ fn expected_lines_must_appear_in_their_order() {
 
 /// Runs a tutorial, and starts again if a block unexpectedly ends with one of `retried_codes`.
 fn follow(name: &str, demo: Option<&Demo>, retried_codes: &[i32]) {
-    let path = root().join(format!("docs/tutorials/{name}.md"));
+    let path = root().join(format!("docs/{name}.md"));
     let (script, expectations) = parse(&std::fs::read_to_string(path).expect("the tutorial"));
     assert!(expectations.iter().any(|expected| !expected.is_empty()), "{name} shows no output");
 
@@ -113,9 +118,10 @@ fn run(script: &str, demo: Option<&Demo>) -> (i32, String) {
     symlink(env!("CARGO_BIN_EXE_synod"), home.join("synod")).expect("a link");
     symlink(root().join("examples"), home.join("examples")).expect("a link");
 
-    let addresses = synod_server::local_addresses(6).expect("free ports");
+    let addresses = synod_server::local_addresses(8).expect("free ports");
     let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-    let script = with_addresses(script, ["2379", "2380", "2479", "2480", "2579", "2580"], &addresses);
+    let script =
+        with_addresses(script, ["2379", "2380", "2479", "2480", "2579", "2580", "2679", "2680"], &addresses);
 
     let output = bash(&script)
         .current_dir(home)
