@@ -68,7 +68,7 @@ fn a_repeated_step_does_not_undo_a_later_deletion_even_at_a_new_leader() {
     let client = Client::of(Host::new(3));
     let plan = plan(&client, vec![old("job", 0)]);
     assert_eq!(step(&client, 0, &plan), 1);
-    client.send("DeleteRange", &deletion("job", "")).expect("deleted");
+    client.send("KV/DeleteRange", &deletion("job", "")).expect("deleted");
     client.transfer_leadership();
     assert_eq!(step(&client, 0, &plan), 1);
     assert_eq!(client.get("job"), Ok(None));
@@ -77,12 +77,12 @@ fn a_repeated_step_does_not_undo_a_later_deletion_even_at_a_new_leader() {
 #[test]
 fn only_keys_of_running_leases_return_and_none_queues_for_a_lock() {
     let client = Client::of(Host::new(1));
-    let lease = client.grant(60);
+    let lease = client.grant(10);
     let plan =
         plan(&client, vec![old("a", lease), old("b", lease + 1), old(&format!("lock/{lease:x}"), lease)]);
     assert_eq!(results(&plan), [Found::Missing, Found::Ended, Found::Queued]);
     assert_eq!(step(&client, 0, &plan), 1);
-    client.pass(Duration::from_secs(62));
+    client.pass(Duration::from_secs(12));
     assert_eq!(client.get("a"), Ok(None));
 }
 
@@ -181,11 +181,12 @@ fn deletions_of_ranges_and_trees_are_audited_with_user_and_size_in_every_api() {
     };
 
     let puts = ["a1", "a2", "b1", "c1"].map(|key| request_op::Request::RequestPut(put(key, "v")));
-    root.send("Txn", &txn(puts)).expect("written");
+    root.send("KV/Txn", &txn(puts)).expect("written");
     for range in [deletion("a", "b"), deletion("a", "b"), deletion("c1", "")] {
-        root.send("DeleteRange", &range).expect("deleted");
+        root.send("KV/DeleteRange", &range).expect("deleted");
     }
-    root.send("Txn", &txn([request_op::Request::RequestDeleteRange(deletion("b", "c"))])).expect("deleted");
+    root.send("KV/Txn", &txn([request_op::Request::RequestDeleteRange(deletion("b", "c"))]))
+        .expect("deleted");
     assert_eq!(records(), ["root a to b 2", "root b to c 1"]);
 
     for line in ["PUT /v1/kv/a/1", "PUT /v1/kv/a/2", "DELETE /v1/kv/a/?recurse"] {
