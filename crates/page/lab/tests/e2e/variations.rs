@@ -5,7 +5,7 @@ use crate::figures::{all_figures, choose, open_at, pick, says, texts};
 use crate::support::Served;
 use serde_json::json;
 use std::ops::Range;
-use synod_testkit::browser::Browser;
+use synod_testkit::browser::{Browser, Page};
 
 /// Figures with a slider, and the outcomes of its moments in order: each with its sign, and a part of its
 /// sentence.
