@@ -96,7 +96,7 @@ const SCENES = [
 
 const ABOUT =
   'The banks are independent systems, without a common clock, disk or owner. All protocols get the same ' +
-  'transfer and the same faults. Click a machine’s line to inject a fault there.';
+  'transfer, crashes and partitions. Click a machine’s line to inject a fault there.';
 
 const COSTS =
   'The messages with the banks, the syncs before the answer and the client’s wait are those of a transfer ' +
