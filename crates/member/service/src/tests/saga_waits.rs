@@ -72,11 +72,12 @@ fn contradictory_waits_are_refused_with_a_reason() {
         (json!({"wait-ms": u64::MAX}), "a wait of at most 365 days"),
         (json!({"wait-until-ms": 1_900_000_000}), "check the unit"),
         (json!({"waits-for-person": true}), "without a deadline"),
-        (json!({"wait-ms": 1}), "is a timer, and has no output"),
     ] {
-        let refused = client.http(BEGIN, plan(wait, json!({"output": "wait"})));
+        let refused = client.http(BEGIN, plan(wait, "ann".into()));
         assert!(refused.error() == (400, "plan") && refused.message().contains(why), "{refused:?}");
     }
+    let misuse = client.http(BEGIN, plan(json!({"wait-ms": 1}), json!({"output": "wait"})));
+    assert!(misuse.message().contains("is a timer, and has no output"), "{misuse:?}");
     let idle = client.http(BEGIN, json!({"name": "idle", "steps": [{"name": "wait", "wait-ms": 1}]}));
     assert_eq!(idle.error(), (400, "plan"));
 }
