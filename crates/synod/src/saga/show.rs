@@ -47,7 +47,7 @@ pub struct SagaList {
     pub since: Option<u64>,
     /// List only sagas started before this time, which is written as for --since
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub until: Option<u64>,
+    pub before: Option<u64>,
     /// List only sagas older than this one
     #[arg(long, value_name = "SAGA")]
     pub after: Option<String>,
@@ -67,7 +67,7 @@ pub(super) fn list(options: &SagaList) -> Done {
         ("service", &options.service),
         ("user", &options.started_by),
         ("since-ms", &options.since.map(|ms| ms.to_string())),
-        ("until-ms", &options.until.map(|ms| ms.to_string())),
+        ("until-ms", &options.before.map(|ms| ms.to_string())),
     ];
     let parameter =
         |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", segment(value.as_ref()?)));
