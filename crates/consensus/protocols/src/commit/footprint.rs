@@ -55,6 +55,21 @@ impl Footprint {
         common.next().or_else(|| other.prefixes.iter().find_map(with_prefix)).map(String::as_str)
     }
 
+    /// Returns the keys that are written, in order.
+    pub fn written_keys(&self) -> impl Iterator<Item = &str> {
+        self.writes.iter().map(String::as_str)
+    }
+
+    /// Returns the keys that are read, in order.
+    pub fn read_keys(&self) -> impl Iterator<Item = &str> {
+        self.reads.iter().map(String::as_str)
+    }
+
+    /// Returns the prefixes that are read, in order and without their bounds.
+    pub fn read_prefixes(&self) -> impl Iterator<Item = &str> {
+        self.prefixes.iter().map(|(prefix, _)| prefix.as_str())
+    }
+
     pub(super) fn add(&mut self, mut other: Footprint) {
         self.writes.append(&mut other.writes);
         self.reads.append(&mut other.reads);

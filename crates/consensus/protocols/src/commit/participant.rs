@@ -37,6 +37,8 @@ pub struct Participant<R> {
     /// Manually resolved transactions whose outcome is not confirmed.
     heuristics: LiteMap<TxnId, heuristics::Heuristic>,
     coordinators: LiteMap<NodeId, Stamp>,
+    /// Earliest deadline of the branches and heuristics. Hosts ask for it much more often than it changes.
+    deadline: Option<Time>,
     is_full: bool,
     /// True if the disk is damaged. The participant's promises are then unknown, and it sends nothing.
     abstains: bool,
@@ -104,6 +106,7 @@ impl<R: Resource> Process for Participant<R> {
             ended: BTreeMap::new(),
             heuristics: LiteMap::new(),
             coordinators: LiteMap::new(),
+            deadline: None,
             is_full: false,
             abstains: matches!(from, Recovery::Damaged { .. }),
             ignored: 0,
@@ -116,6 +119,7 @@ impl<R: Resource> Process for Participant<R> {
             participant.incarnation += 1;
             out.record(Record::Incarnation { incarnation: participant.incarnation });
         }
+        participant.update_deadline();
         participant
     }
 
@@ -128,11 +132,11 @@ impl<R: Resource> Process for Participant<R> {
             Input::Request(request) => self.on_request(now, request, out),
             Input::Answer(()) | Input::LinkUp { .. } | Input::LinkDown { .. } => {}
         }
+        self.update_deadline();
     }
 
     fn deadline(&self) -> Option<Time> {
-        let heuristics = self.heuristics.values().filter_map(heuristics::Heuristic::deadline);
-        self.branches.values().map(|branch| branch.deadline).chain(heuristics).min()
+        self.deadline
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
@@ -674,6 +678,11 @@ impl<R: Resource> Participant<R> {
             branch.asks().for_each(|(to, incarnation)| out.send(to, Message::Ask { txn, incarnation }));
         }
         self.ask_about_heuristics(now, out);
+    }
+
+    fn update_deadline(&mut self) {
+        let heuristics = self.heuristics.values().filter_map(heuristics::Heuristic::deadline);
+        self.deadline = self.branches.values().map(|branch| branch.deadline).chain(heuristics).min();
     }
 }
 

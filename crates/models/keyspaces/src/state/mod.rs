@@ -39,6 +39,7 @@ mod changes;
 mod contacts;
 mod credentials;
 mod groups;
+mod holders;
 mod incarnations;
 mod journals;
 mod orders;

@@ -16,10 +16,11 @@
 //! In each case, a transaction has one version in all keyspaces of this log. The limits of a participant
 //! bound the number and the size of prepared transactions.
 
+use super::holders::Holders;
 use super::values::Range;
 use super::{KeyspaceId, Keyspaces, ProcessId, Span, Version, decode, is_placement};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use synod_protocols::commit::{
     Changes, CoordinatorRecord, Decision, Footprint, KeyOp, ParticipantRecord, Refusal, TxnId, Values,
     execute,
@@ -32,7 +33,11 @@ pub(crate) const LOCKS: NodeId = NodeId(0);
 
 /// The transactions that are prepared at keyspaces.
 #[derive(Debug, Default)]
-pub(super) struct Prepared(BTreeMap<TxnId, Promise>);
+pub(super) struct Prepared {
+    promises: BTreeMap<TxnId, Promise>,
+    /// The locks of all branches.
+    holders: BTreeMap<KeyspaceId, Holders>,
+}
 
 #[derive(Debug, Default)]
 struct Promise {
@@ -67,22 +72,23 @@ fn version_key(txn: TxnId) -> Vec<u8> {
 impl Keyspaces {
     /// True if a keyspace has prepared this transaction, and has not ended it.
     pub fn is_prepared(&self, space: KeyspaceId, txn: TxnId) -> bool {
-        self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.contains_key(&space))
+        self.prepared.promises.get(&txn).is_some_and(|promise| promise.branches.contains_key(&space))
     }
 
     /// True if this group's coordinator may still commit at or below the current version. A copy of this
     /// state would lack that commit, but a snapshot of all groups at its version would have it.
     pub fn has_undecided_fenced(&self) -> bool {
-        self.division().is_some() && self.prepared.0.values().any(Promise::awaits_locks)
+        self.division().is_some() && self.prepared.promises.values().any(Promise::awaits_locks)
     }
 
     pub(crate) fn is_prepared_anywhere(&self, txn: TxnId) -> bool {
-        self.prepared.0.contains_key(&txn)
+        self.prepared.promises.contains_key(&txn)
     }
 
     /// Returns [`Refusal::Locked`] if a prepared transaction has a lock that conflicts with `footprint`.
     pub(crate) fn lock_against(&self, space: KeyspaceId, footprint: &Footprint) -> Option<Refusal> {
-        self.prepared.at(space).find_map(|(holder, _, branch)| {
+        let rivals = self.prepared.find(space, |holders| holders.rivals(footprint));
+        self.prepared.branches(space, rivals).find_map(|(holder, _, branch)| {
             footprint.conflict(&branch.locks).map(|name| Refusal::Locked { name: name.into(), holder })
         })
     }
@@ -95,7 +101,8 @@ impl Keyspaces {
         space: KeyspaceId,
         reads: &Footprint,
     ) -> Option<Refusal> {
-        self.prepared.undecided((own, at), space).find_map(|(holder, branch)| {
+        let rivals = self.prepared.find(space, |holders| holders.rivals(reads));
+        self.prepared.undecided((own, at), space, rivals).find_map(|(holder, branch)| {
             branch.locks.write_within(reads).map(|name| Refusal::Locked { name: name.into(), holder })
         })
     }
@@ -108,8 +115,11 @@ impl Keyspaces {
         at: Version,
     ) -> Result<Changes, ModelError> {
         let mut changes = Changes::new();
-        for (.., branch) in
-            self.prepared.at(space).filter(|(_, promise, _)| promise.is_committed && promise.version <= at)
+        let writers = self.prepared.find(space, |holders| holders.writers(range));
+        for (.., branch) in self
+            .prepared
+            .branches(space, writers)
+            .filter(|(_, promise, _)| promise.is_committed && promise.version <= at)
         {
             // The transaction's locks have kept these values unchanged since it was prepared.
             let work = branch.writes_to(range);
@@ -131,8 +141,8 @@ impl Keyspaces {
         for process in self.must_run.keys().filter(|process| **process != ProcessId::Orchestrator) {
             self.records(*process)?.into_iter().for_each(|record| _ = prepared.follow(*process, record));
         }
-        prepared.0.retain(|_, promise| !promise.branches.is_empty());
-        for (txn, promise) in &mut prepared.0 {
+        prepared.promises.retain(|_, promise| !promise.branches.is_empty());
+        for (txn, promise) in &mut prepared.promises {
             promise.version = decode(self.table.get(&version_key(*txn))?.unwrap_or_default())?;
         }
         self.prepared = prepared;
@@ -147,17 +157,17 @@ impl Keyspaces {
         for record in records {
             match self.prepared.follow(process, record.clone()) {
                 Some((txn, None)) => {
-                    let version = match self.prepared.0[&txn] {
+                    let version = match self.prepared.promises[&txn] {
                         Promise { is_fenced: true, is_committed: true, version, .. } => {
                             self.timing.and_then(|timing| timing.commit).unwrap_or(version)
                         }
                         _ => self.tick(),
                     };
-                    self.prepared.0.entry(txn).or_default().version = version;
+                    self.prepared.promises.entry(txn).or_default().version = version;
                     self.table.put(&version_key(txn), version.to_bytes());
                 }
                 Some((txn, Some(decision))) => {
-                    let version = self.prepared.0.get(&txn).map(|promise| promise.version);
+                    let version = self.prepared.promises.get(&txn).map(|promise| promise.version);
                     committed = version.filter(|_| decision == Decision::Commit).or(committed);
                     self.maybe_forget_promise(txn);
                 }
@@ -169,7 +179,7 @@ impl Keyspaces {
 
     /// Marks a transaction of this group's coordinator as committed, with a version that it had before.
     pub(super) fn commit_promise(&mut self, txn: TxnId, version: Version) {
-        if let Some(promise) = self.prepared.0.get_mut(&txn) {
+        if let Some(promise) = self.prepared.promises.get_mut(&txn) {
             promise.is_committed = true;
             promise.version = version;
             self.table.put(&version_key(txn), version.to_bytes());
@@ -185,8 +195,8 @@ impl Keyspaces {
     }
 
     fn maybe_forget_promise(&mut self, txn: TxnId) {
-        if self.prepared.0.get(&txn).is_some_and(|promise| promise.branches.is_empty()) {
-            self.prepared.0.remove(&txn);
+        if self.prepared.promises.get(&txn).is_some_and(|promise| promise.branches.is_empty()) {
+            self.prepared.promises.remove(&txn);
             self.table.remove(&version_key(txn));
         }
     }
@@ -200,11 +210,14 @@ impl Prepared {
         space: KeyspaceId,
         range: Range<'_>,
     ) -> Option<TxnId> {
-        self.undecided(own, space).find(|(_, branch)| !branch.writes_to(range).is_empty()).map(|(txn, _)| txn)
+        let writers = self.find(space, |holders| holders.writers(range));
+        self.undecided(own, space, writers)
+            .find(|(_, branch)| !branch.writes_to(range).is_empty())
+            .map(|(txn, _)| txn)
     }
 
     pub(super) fn version(&self, txn: TxnId) -> Option<Version> {
-        self.0.get(&txn).map(|promise| promise.version)
+        self.promises.get(&txn).map(|promise| promise.version)
     }
 
     /// True if a transaction has a lock in the interval.
@@ -226,7 +239,7 @@ impl Prepared {
         &self,
         is_selected: impl Fn(NodeId) -> bool,
     ) -> impl Iterator<Item = (KeyspaceId, &str)> {
-        let promises = self.0.iter().filter(move |(txn, _)| is_selected(txn.coordinator));
+        let promises = self.promises.iter().filter(move |(txn, _)| is_selected(txn.coordinator));
         let branches = promises.flat_map(|(_, promise)| &promise.branches);
         branches.flat_map(|(space, branch)| branch.writes.iter().map(|op| (*space, op.key())))
     }
@@ -237,48 +250,51 @@ impl Prepared {
 
     /// Returns a coordinator's transactions that were prepared up to a version, and lack its decision.
     pub(super) fn awaiting(&self, coordinator: NodeId, at: Version) -> impl Iterator<Item = TxnId> {
-        let undecided = self.0.iter().filter(move |(_, it)| !it.is_committed && it.version <= at);
+        let undecided = self.promises.iter().filter(move |(_, it)| !it.is_committed && it.version <= at);
         undecided.map(|(txn, _)| *txn).filter(move |txn| txn.coordinator == coordinator)
     }
 
     pub(super) fn transactions(&self) -> impl Iterator<Item = TxnId> {
-        self.0.keys().copied()
+        self.promises.keys().copied()
     }
 
     pub(super) fn writes_of(&self, txn: TxnId) -> impl Iterator<Item = (KeyspaceId, &str)> {
-        let branches = self.0.get(&txn).into_iter().flat_map(|promise| &promise.branches);
+        let branches = self.promises.get(&txn).into_iter().flat_map(|promise| &promise.branches);
         branches.flat_map(|(space, branch)| branch.writes.iter().map(|op| (*space, op.key())))
     }
 
     /// Handles the end of a commit. Only one that a recovery has revoked is still prepared by then.
     pub(super) fn forget_commit(&mut self, txn: TxnId) {
-        if let Some(promise) = self.0.get_mut(&txn) {
+        if let Some(promise) = self.promises.get_mut(&txn) {
             promise.is_committed = false;
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.promises.is_empty()
     }
 
     /// Follows one record. Returns its transaction if that needs a new version, or with the decision if a
     /// branch has ended. The process's host reports unreadable records.
     fn follow(&mut self, process: ProcessId, record: Bytes) -> Option<(TxnId, Option<Decision>)> {
         let ProcessId::Keyspace(space) = process else {
-            let is_decisive = process == ProcessId::Coordinator && !self.0.is_empty();
+            let is_decisive = process == ProcessId::Coordinator && !self.promises.is_empty();
             let record = is_decisive.then(|| CoordinatorRecord::from_bytes(record).ok())??;
             if let CoordinatorRecord::Ended { txn } = record {
                 self.forget_commit(txn);
             }
             let CoordinatorRecord::Committed { txn, .. } = record else { return None };
-            let was_committed = std::mem::replace(&mut self.0.get_mut(&txn)?.is_committed, true);
+            let was_committed = std::mem::replace(&mut self.promises.get_mut(&txn)?.is_committed, true);
             return (!was_committed).then_some((txn, None));
         };
         let (txn, decision) = match ParticipantRecord::from_bytes(record).ok()? {
             ParticipantRecord::Prepared { txn, work, peers, .. } => {
-                let promise = self.0.entry(txn).or_default();
+                let old = self.end(space, txn);
+                let branch = Branch::new(work);
+                self.holders.entry(space).or_default().insert(txn, &branch.locks);
+                let promise = self.promises.entry(txn).or_default();
                 promise.is_fenced = peers.iter().any(|peer| peer.id == LOCKS);
-                let old = promise.branches.insert(space, Branch::new(work));
+                promise.branches.insert(space, branch);
                 return old.is_none().then_some((txn, None));
             }
             ParticipantRecord::Committed { txn } => (txn, Decision::Commit),
@@ -290,19 +306,45 @@ impl Prepared {
     }
 
     fn end(&mut self, space: KeyspaceId, txn: TxnId) -> Option<Branch> {
-        self.0.get_mut(&txn)?.branches.remove(&space)
+        let branch = self.promises.get_mut(&txn)?.branches.remove(&space)?;
+        if let Some(holders) = self.holders.get_mut(&space) {
+            holders.remove(txn, &branch.locks);
+            if holders.is_empty() {
+                self.holders.remove(&space);
+            }
+        }
+        Some(branch)
+    }
+
+    fn find(&self, space: KeyspaceId, search: impl FnOnce(&Holders) -> BTreeSet<TxnId>) -> BTreeSet<TxnId> {
+        self.holders.get(&space).map(search).unwrap_or_default()
+    }
+
+    /// Same as [`Prepared::at`], for only some transactions.
+    fn branches(
+        &self,
+        space: KeyspaceId,
+        txns: BTreeSet<TxnId>,
+    ) -> impl Iterator<Item = (TxnId, &Promise, &Branch)> {
+        txns.into_iter().map(move |txn| {
+            let promise = &self.promises[&txn];
+            (txn, promise, &promise.branches[&space])
+        })
     }
 
     fn at(&self, space: KeyspaceId) -> impl Iterator<Item = (TxnId, &Promise, &Branch)> {
-        self.0.iter().filter_map(move |(txn, promise)| Some((*txn, promise, promise.branches.get(&space)?)))
+        self.promises
+            .iter()
+            .filter_map(move |(txn, promise)| Some((*txn, promise, promise.branches.get(&space)?)))
     }
 
     fn undecided(
         &self,
         (own, at): (NodeId, Version),
         space: KeyspaceId,
+        txns: BTreeSet<TxnId>,
     ) -> impl Iterator<Item = (TxnId, &Branch)> {
-        let undecided = self.at(space).filter(move |(txn, promise, _)| {
+        let undecided = self.branches(space, txns).filter(move |(txn, promise, _)| {
             (txn.coordinator != own || promise.awaits_locks()) && promise.version <= at
         });
         undecided.map(|(txn, _, branch)| (txn, branch))
