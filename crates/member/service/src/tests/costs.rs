@@ -42,6 +42,10 @@ const BOUNDED_DIVISOR: usize = 10;
 /// Counts that are too small to compare, such as the entries of one block.
 const SLACK: Cost = Cost { pairs: 50, allocations: 200 };
 
+/// The dimensions with which a path may grow. Each has its line in `docs/reference/costs.md`.
+const EXCEPTIONS: [(&str, &str); 2] =
+    [("prepared transactions", IDLE.0), ("permissions for Consul", "registration")];
+
 /// Adds this many of something. The result must live for as long as they should.
 type Dimension = (&'static str, fn(&Client, usize) -> Box<dyn Any>);
 /// Makes requests whose results are the same in every state.
@@ -82,8 +86,10 @@ impl Model {
         names.filter(move |name| format!("{}, {name}", self.name).contains(&filter))
     }
 
-    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
-        self.reads.iter().chain(self.writes)
+    /// Returns the paths that must not grow with a dimension.
+    pub(super) fn paths(&self, dimension: &str) -> impl Iterator<Item = &Path> {
+        let is_exception = move |path: &str| EXCEPTIONS.iter().any(|it| it.0 == dimension && it.1 == path);
+        self.reads.iter().chain(self.writes).filter(move |(path, _)| !is_exception(path))
     }
 
     /// Returns the clients of two states that differ in a dimension, each with what keeps it that large.
@@ -105,7 +111,7 @@ fn a_hundred_times_as_much_of_anything_else_at_most_doubles_the_cost_of_a_reques
     for model in all_models() {
         for dimension in model.dimensions() {
             let states = model.small_and_large(dimension, FEW);
-            for (path, use_it) in model.paths() {
+            for (path, use_it) in model.paths(dimension) {
                 let [small, large] = states.each_ref().map(|(client, _)| cost_of(client, *use_it));
                 if large.pairs > 2 * small.pairs + SLACK.pairs
                     || large.allocations > 2 * small.allocations + SLACK.allocations

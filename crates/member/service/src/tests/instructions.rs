@@ -31,7 +31,7 @@ fn ten_times_as_much_of_anything_else_adds_at_most_half_to_the_instructions_of_a
         let counts = count_instructions(&model);
         let mut cheapest = counts.as_chunks::<USES>().0.iter().map(|uses| *uses.iter().min().expect("a use"));
         for dimension in model.dimensions() {
-            for (path, _) in model.paths() {
+            for (path, _) in model.paths(dimension) {
                 let [small, large] = [(); 2].map(|()| cheapest.next().expect("a count for each use"));
                 let line = format!("{}, {path}, {dimension}: {small}, then {large}", model.name);
                 println!("{line}");
@@ -75,8 +75,8 @@ fn use_paths(model: &Model) {
     while switch.try_wait().expect("it has started").is_none() {}
     assert!(switch.wait().expect("it has ended").success());
 
-    for pair in &states {
-        for (_, path) in model.paths() {
+    for (dimension, pair) in model.dimensions().zip(&states) {
+        for (_, path) in model.paths(dimension) {
             for (client, _kept) in pair {
                 (0..USES).for_each(|_| counted_use(client, *path));
             }

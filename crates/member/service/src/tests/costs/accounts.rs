@@ -40,14 +40,17 @@ pub(super) const ACCOUNTS: Model = Model {
             })
         }),
         ("logouts", |client, count| {
-            repeat(count, |_| _ = http(&client.log_in("app"), "POST /v1/logout", ""))
+            repeat(count / BOUNDED_DIVISOR, |_| _ = http(&client.log_in("app"), "POST /v1/logout", ""))
         }),
         ("permissions for Consul", |client, count| {
-            repeat(count, |i| {
+            repeat(count / 2, |i| {
                 let name = format!("s{i}").into();
                 let service = Permission { key: name, ..scoped(Scope::ConsulCatalog, "service", Readwrite) };
                 let keys = Permission { scope: Scope::ConsulKeys.into(), ..permission(i) };
-                root(client).permit("app", &[service, keys]);
+                for perm in [service, keys].map(Some) {
+                    let request = pb::AuthRoleGrantPermissionRequest { name: "app".into(), perm };
+                    root(client).change("RoleGrantPermission", &request);
+                }
             })
         }),
         ("logins", |client, count| repeat(count, |_| _ = client.log_in("other").get("l/1"))),

@@ -50,7 +50,8 @@ fn register_service(client: &Client, name: &str) {
 
 fn prepare(client: &Client, keyspace: &str, number: usize) {
     let txn = TxnId { number: 1 + number as u64, ..TXN };
-    let work = Some(vec![KeyOp::Add { key: format!("k{number}"), by: 1, at_least: None }].to_bytes());
+    let work =
+        Some(vec![KeyOp::Put { key: format!("k{number}"), value: Some("v".into()), ttl: None }].to_bytes());
     let prepare =
         Message::Prepare { stamp: STAMP, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
     let votes = post_to(client, keyspace, prepare);
