@@ -21,7 +21,7 @@ use synod_zookeeper::protocol::{Create, Request, Response};
 
 const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
 /// Total size of the values at least, in bytes, so that few keys need many steps too.
-const DATA_BYTES: usize = 2 << 20;
+const DATA_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(60);
 

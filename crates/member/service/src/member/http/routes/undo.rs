@@ -18,6 +18,9 @@ use synod_protocols::Wire;
 use synod_protocols::weak::{Content, Kind, Name, Refusal, Write};
 use synod_replica::{ClientError, WallTime};
 
+/// Maximum number of items that are compared before other requests get their turn.
+const TURN_ITEMS_MAX: usize = 256;
+
 const AT: Parameter = Parameter::query("at", "A time, in milliseconds since 1970.").example("1797762013000");
 
 routes!(
@@ -56,14 +59,16 @@ routes!(
         let now = WallTime(millis(cx.wall_time()));
         let mut found = Vec::new();
         Ok(Wait::new(move |cx| {
-            let Some(item) = items.get(found.len()) else {
-                return Poll::Ready(Ok(UndoCompared { found: STANDARD.encode(found.to_bytes()) }));
-            };
-            found.push(match &space {
-                Some(space) => compare_weak(cx, space, item)?,
-                None => ready!(cx.read(|cx| undo::compare(cx.state().models(), item, now)))?,
-            });
-            cx.yield_now()
+            for item in items.iter().skip(found.len()).take(TURN_ITEMS_MAX) {
+                found.push(match &space {
+                    Some(space) => compare_weak(cx, space, item)?,
+                    None => ready!(cx.read(|cx| undo::compare(cx.state().models(), item, now)))?,
+                });
+            }
+            if found.len() < items.len() {
+                return cx.yield_now();
+            }
+            Poll::Ready(Ok(UndoCompared { found: STANDARD.encode(found.to_bytes()) }))
         }))
     }
 
