@@ -229,7 +229,7 @@ const grant = (role) => ({
   consequence:
     'It replaces a permission for the same keys. Participants and events are always granted in full.',
   fields: [
-    { name: 'scope', label: 'Scope', choices: [...TYPED, 'approval', 'participant', 'events'] },
+    { name: 'scope', label: 'Scope', choices: [...TYPED, 'approval', 'participant', 'events', 'backups'] },
     { name: 'name', label: 'Name, for a keyspace, step or participant' },
     { name: 'prefix', label: 'Prefix, for the store or a keyspace', placeholder: 'all keys' },
     { name: 'access', label: 'Access', choices: ACCESS },
