@@ -263,8 +263,13 @@ fn prepared_work(
     else {
         return done(None);
     };
-    if !force {
-        require_active(cx)?;
+    if registration::is_inactive(&external) {
+        let why = format!(
+            "it is unknown if {} has prepared transactions: {}. In a drill, remove it with force",
+            external.name,
+            registration::INACTIVE
+        );
+        return done((!force).then_some(why));
     }
     if registration::of(&external).is_none() {
         let why = "lacks its credentials, so it is unknown if it has prepared transactions. Register it \
