@@ -6,6 +6,7 @@ use crate::consul_agent::Agent;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use synod_server::agent::Stop;
+use synod_server::{Founders, recover, restore_snapshot};
 
 fn start() -> (Cluster, As) {
     let (cluster, endpoints) = Cluster::with(1, |config| {
@@ -120,6 +121,54 @@ fn an_agent_stores_no_password_and_publishes_its_services_again_with_tickets() {
     let file = file();
     let ticket = file[file.find("Ticket ").expect("a ticket")..].lines().next().expect("a line");
     assert_eq!(ask(member, "GET", "/v1/kv/k", &[("authorization", ticket)], "").status, 403);
+}
+
+#[test]
+fn the_tickets_of_an_agent_outlast_a_recovery_and_a_restore() {
+    let (mut cluster, root) = start();
+    let member = address(&cluster.configs[0]).to_owned();
+    let login = synod_auth::basic_authorization("root", "root");
+    let mut agent = Agent::start(&cluster, |config| config.authorization = Some(login));
+    until("the agent joins", || dig(&agent.ports, "app.node.consul.", RecordType::A).1.pop());
+    let is_listed = |name: &str| {
+        let headers = [("x-consul-token", "root:root")];
+        let answer = crate::client::exchange(&member, "GET", "/v1/catalog/services", &headers, "");
+        answer.filter(|it| it.status == 200).map(|it| it.json().get(name).is_some())
+    };
+
+    for name in ["recovered", "restored"] {
+        // This also gets the agent a ticket of the present cluster.
+        let body = json!({"Name": name}).to_string();
+        assert!(is_permitted(address(&agent.ports), "root:root", "PUT /v1/agent/service/register", &body));
+        agent = agent.begin_restart(Stop::Leave, || {
+            let file = cluster.directory.path().join("a.snapshot");
+            std::fs::write(&file, snapshot(&root)).expect("written");
+            cluster.down(0);
+            let config = &mut cluster.configs[0];
+            let old = std::mem::replace(&mut config.data_dir, file.with_file_name(name));
+            let founder = Founders::One(&config.members[0]);
+            match name {
+                "recovered" => _ = recover(&old, &config.data_dir, None, |_| true).expect(name),
+                _ => _ = restore_snapshot(&file, &config.data_dir, founder, None, None).expect(name),
+            }
+            cluster.up(0);
+            assert!(!until("the catalog", || is_listed(name)));
+        });
+        until("the service returns", || is_listed(name)?.then_some(()));
+    }
+}
+
+fn snapshot(client: &As) -> Vec<u8> {
+    let request = framed(&pb::SnapshotRequest::default());
+    let frames = client.grpc("/etcdserverpb.Maintenance/Snapshot", request, CALL).expect("a snapshot");
+    let mut rest = &frames[..];
+    let mut file = Vec::new();
+    while let Some((&[_, length @ ..], after)) = rest.split_first_chunk::<5>() {
+        let (message, next) = after.split_at(u32::from_be_bytes(length) as usize);
+        file.extend(pb::SnapshotResponse::decode(message).expect("a part").blob);
+        rest = next;
+    }
+    file
 }
 
 #[test]
