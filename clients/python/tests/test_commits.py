@@ -162,6 +162,24 @@ class Waiting(Case):
 
         asyncio.run(main())
 
+    def test_writes_that_wait_give_up_their_turns(self):
+        release = threading.Event()
+        self.addCleanup(release.set)
+        address = self.enterContext(
+            serve(lambda request: (request.path.endswith("/free") or release.wait()) and (200, b"{}"))
+        )
+
+        async def main():
+            async with synod.AsyncClient(address, timeout=TIMEOUT) as db:
+                waiting = [asyncio.create_task(db.put("locked", 1)) for _ in range(70)]
+                await asyncio.sleep(0)
+                await db.put("free", 1)
+                self.assertFalse(any(write.done() for write in waiting))
+                release.set()
+                await asyncio.gather(*waiting)
+
+        asyncio.run(main())
+
     def test_a_read_leaves_a_frozen_member_within_a_timeout_that_is_shorter_than_an_attempt(self):
         thaw = threading.Event()
         frozen = self.enterContext(serve(lambda _: thaw.wait() and None))
