@@ -198,6 +198,12 @@ fn execute(options: &Undo, target: &Target, mut plan: Plan) -> Done {
     if let Err(error) = plan.keep() {
         eprintln!("Warning: The plan cannot be kept ({error}), so a repeated command will make a new one.");
     }
+    if was_resumed
+        && let Some(changes) = plan.next_step()?
+        && let Some(written) = target.already_written(&changes)?
+    {
+        plan.complete_step(changes.len() as u64, written)?;
+    }
     let progress = Progress::new(plan.summary.changes(), "keys");
     while let Some(changes) = plan.next_step()? {
         progress.set_position(plan.state.written + plan.state.skipped);

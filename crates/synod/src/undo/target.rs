@@ -143,6 +143,21 @@ impl Target {
         }
     }
 
+    /// Returns the number of written items, if the first step after an interruption must not be repeated.
+    ///
+    /// Only weak keyspaces need this, because they remember neither steps nor old deletions. A step is one
+    /// atomic update there, so most of its keys show if it was applied.
+    pub fn already_written(&self, changes: &[(Item, Found)]) -> Result<Option<u64>, Failure> {
+        if !matches!(self.place, Place::Weak(..)) {
+            return Ok(None);
+        }
+        let (items, before): (Vec<Item>, Vec<Found>) = changes.iter().cloned().unzip();
+        let found = self.compare_at(None, &items)?;
+        let written = found.iter().filter(|found| **found == Found::Same).count();
+        let unchanged = found.iter().zip(&before).filter(|(found, before)| found == before).count();
+        Ok((written > unchanged).then_some(written as u64))
+    }
+
     /// Executes a step of a plan. Returns the number of written items.
     pub fn write(&self, summary: &Summary, number: u64, changes: &[(Item, Found)]) -> Result<u64, Failure> {
         let Summary { run, compared_ms, .. } = *summary;
