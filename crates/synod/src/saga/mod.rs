@@ -32,7 +32,7 @@ Examples:
   synod saga run examples/transfer.toml --wait
   # With another value for one of the file's parameters
   synod saga run examples/transfer.toml --set amount=30 --wait
-  synod saga list --name-contains trans --since 2h
+  synod saga list --name-contains trans --started-since 2h
   synod saga list --order-id transfer/17
   synod saga show s1
   # Compensate the steps that are done

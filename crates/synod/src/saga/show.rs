@@ -44,10 +44,10 @@ pub struct SagaList {
     /// List only sagas started since this time: 2h for two hours ago, or in UTC 2027-01-08 or
     /// 2027-01-08T14:30:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub since: Option<u64>,
-    /// List only sagas started before this time, which is written as for --since
+    pub started_since: Option<u64>,
+    /// List only sagas started before this time, which is written as for --started-since
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub before: Option<u64>,
+    pub started_before: Option<u64>,
     /// List only sagas older than this one
     #[arg(long, value_name = "SAGA")]
     pub after: Option<String>,
@@ -66,8 +66,8 @@ pub(super) fn list(options: &SagaList) -> Done {
         ("name-contains", &options.name_contains),
         ("service", &options.service),
         ("user", &options.started_by),
-        ("since-ms", &options.since.map(|ms| ms.to_string())),
-        ("until-ms", &options.before.map(|ms| ms.to_string())),
+        ("since-ms", &options.started_since.map(|ms| ms.to_string())),
+        ("until-ms", &options.started_before.map(|ms| ms.to_string())),
     ];
     let parameter =
         |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", segment(value.as_ref()?)));
@@ -201,6 +201,7 @@ fn command(saga: &Saga, Intervention { command, step }: &Intervention) -> String
         true => format!(" --step {name}"),
         false => format!(" --step='{}'", name.replace('\'', r"'\''")),
     });
+    let flag = if verb == "refuse" { " --why REASON" } else { flag };
     format!("synod saga {verb} {}{}{flag}", saga.saga, step.unwrap_or_default())
 }
 
