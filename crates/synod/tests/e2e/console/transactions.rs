@@ -83,6 +83,32 @@ fn a_finding_leads_to_a_stuck_compensation_whose_retry_reports_its_result() {
 }
 
 #[test]
+fn the_console_approves_with_a_value_skips_a_timer_and_refuses() {
+    let browser = Browser::start();
+    let cluster = Cluster::start(1);
+    let mut page = cluster.open(&browser, 0, "root");
+    let saga = json!({"name": "review", "steps": [
+        {"name": "first", "waits-for-person": true},
+        {"name": "timer", "wait-ms": 3_600_000, "after": ["first"]},
+        {"name": "second", "waits-for-person": true, "after": ["timer"]},
+        {"name": "book", "service": "default", "action": {"ops": []}, "pivot": true, "after": ["second"]},
+    ]});
+    let id = api(&mut page, &format!("change('/v1/sagas', {saga})"))["saga"].clone();
+    go(&mut page, &format!("sagas?id={}", id.as_str().expect("an id")));
+
+    press(&mut page, "[data-row=first]", "Approve");
+    submit(&mut page, &[("value", r#"{"discount": 10}"#)]);
+    shows(&mut page, "[data-row=first] pre", "discount");
+    press(&mut page, "[data-row=timer]", "Skip the wait");
+    submit(&mut page, &[]);
+    shows(&mut page, "[data-row=second] .badge", "paused");
+    press(&mut page, "[data-row=second]", "Refuse");
+    submit(&mut page, &[("why", "no budget")]);
+    shows(&mut page, "#saga-state", "compensated");
+    shows(&mut page, "[data-column=Details]", "no budget");
+}
+
+#[test]
 fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
     let browser = Browser::start();
     let cluster = Cluster::start(3);
