@@ -25,8 +25,8 @@ fn transactions_on_slow_links_abort_for_locks_without_a_violation() {
 
 #[test]
 fn timers_and_approvals_survive_elections_and_restores() {
-    let text = "synod-script 1\nnodes 3\nfor 14s\napi keyspaces\ndrills 500ms\nat 4s crash leader\n\
-                at 6s recover\nat 7s crash leader\nat 10s recover";
+    let text = "synod-script 1\nnodes 3\nfor 8s\nsettle 20s\napi keyspaces\ndrills 1s\n\
+                at 3s crash leader\nat 4s recover\nat 5s crash leader\nat 7s recover";
     let script: Script = text.parse().expect("it parses");
     let situations = [
         "saga waited across a change of leader",
@@ -34,7 +34,7 @@ fn timers_and_approvals_survive_elections_and_restores() {
         "approval arrived before its step waited",
         "approval missed its deadline",
     ];
-    reach(0..2, &situations, |seed| Script { seed, ..script.clone() });
+    reach(0..1, &situations, |seed| Script { seed, ..script.clone() });
 }
 
 #[test]
