@@ -4,13 +4,13 @@ use super::InvalidValue;
 use std::time::Duration;
 use synod_replica::disk_space::Reserve;
 
-/// Parses a duration: a number and `ns`, `us`, `ms`, `s`, `m` or `h`, as in `200ms` or `1.5s`.
+/// Parses a duration: a number and `ns`, `us`, `ms`, `s`, `m`, `h` or `d`, as in `200ms` or `1.5s`.
 ///
 /// # Errors
 /// A message with the expected syntax.
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
-    const UNITS: [(&str, f64); 6] =
-        [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    const UNITS: [(&str, f64); 7] =
+        [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
     let (number, unit) = split_unit(text);
     UNITS
         .iter()
