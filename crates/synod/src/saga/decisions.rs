@@ -17,7 +17,7 @@ pub struct SagaApprove {
     pub target: SagaStep,
     /// Output of a step without an action, for later steps
     #[arg(long, value_name = "JSON", value_parser = str::parse::<Value>)]
-    pub value: Option<Value>,
+    pub output: Option<Value>,
 }
 
 /// Options of `synod saga refuse`.
@@ -47,7 +47,7 @@ pub struct SagaSkipWait {
     pub cluster: Cluster,
 }
 
-pub(super) fn approve(SagaApprove { target, value }: &SagaApprove) -> Done {
+pub(super) fn approve(SagaApprove { target, output }: &SagaApprove) -> Done {
     let SagaStep { id, step, yes, cluster } = target;
     // An approver who names the step need not have the permission to read the saga.
     let (step, saga) = match step {
@@ -59,7 +59,7 @@ pub(super) fn approve(SagaApprove { target, value }: &SagaApprove) -> Done {
         api::call::<SagaAccepted>(cluster, Method::POST, &format!("/v1/sagas/{}/resume", segment(id)))?;
     }
 
-    let request = ApproveStep { value: value.clone().into() };
+    let request = ApproveStep { value: output.clone().into() };
     let answer = api::send(cluster, Method::POST, &path(id, &step, "approve"), &request)?;
     report(cluster, &answer, &format!("Approved step {step} of saga {id}."))
 }

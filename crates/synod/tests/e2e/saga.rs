@@ -285,7 +285,8 @@ fn a_saga_is_done_or_undone_and_can_wait_for_a_person() {
         [[step]]\nname = 'pay'\nafter = ['review']\nservice = 'bank2'\npivot = true\n\
         action = [{ add = { key = 'bob', by = { output = 'review' } } }]";
     let timed = Written::new("timed", &format!("name = 'bonus'\n{steps}"));
-    for (decision, end) in [(["approve", "--value", "7"], "done"), (["refuse", "--why", "no"], "compensated")]
+    for (decision, end) in
+        [(["approve", "--output", "7"], "done"), (["refuse", "--why", "no"], "compensated")]
     {
         let (_, out) = known(&["saga", "run", timed.path(), "--order-id", end, "--json"]);
         let started: Value = serde_json::from_str(&out).expect("JSON");

@@ -148,6 +148,10 @@ fn explain(refusal: Refusal, saga: &Saga, what: &Intervention) -> ApiError {
             (ErrorCode::NotPaused, format!("{step} is neither a timer nor an open approval with a deadline"))
         }
         (Refusal::NotPaused, _) => (ErrorCode::NotPaused, format!("{step} does not wait for a person")),
+        (Refusal::Unknown, _) if saga.place(what.step().unwrap_or_default()).is_none() => {
+            let why = format!("the saga has no step {step}: show the saga");
+            return ApiError::new(StatusCode::NOT_FOUND, ErrorCode::SagaUnknown, why);
+        }
         (Refusal::TooLate, _) if saga.backward.is_some() => {
             (ErrorCode::TooLate, "the compensation of the saga has already begun".to_owned())
         }
