@@ -374,7 +374,7 @@ fn shortened(command: &str, beginning: &str, options: &str) -> String {
 
 /// Commands that make the files and keys that a reader already has.
 const PREPARED: [&str; 7] = [
-    "for user in root ann hq kafka; do echo change-me > $user.password; done",
+    "for user in root ann hq kafka cron; do echo change-me > $user.password; done",
     "mkdir -p ~/.config/fish/completions",
     "synod sim --nodes 3 --for 5s --history history.jsonl",
     "cp history.jsonl file.jsonl",
