@@ -16,6 +16,9 @@ const USES: usize = 3;
 /// Size of a dimension in the small state, a tenth of that in the large one. Some reads scan up to a hundred
 /// entries before they search, so a smaller state would take that constant for growth.
 const SMALL: usize = 200;
+/// Each run of a member takes a step for each keyspace, of which there are at most 256. That reads and
+/// allocates nothing, so only this test leaves them out.
+const LINEAR: &str = "other keyspaces";
 
 #[test]
 #[ignore = "needs Valgrind, and takes minutes: `.ci/nightly instructions` runs it"]
@@ -25,12 +28,12 @@ fn ten_times_as_much_of_anything_else_adds_at_most_half_to_the_instructions_of_a
     }
 
     let mut excesses = Vec::new();
-    let models = Vec::from_iter(all_models().filter(|model| model.dimensions().next().is_some()));
+    let models = Vec::from_iter(all_models().filter(|model| dimensions(model).next().is_some()));
     assert!(!models.is_empty(), "{FILTER} selects nothing");
     for model in models {
         let counts = count_instructions(&model);
         let mut cheapest = counts.as_chunks::<USES>().0.iter().map(|uses| *uses.iter().min().expect("a use"));
-        for dimension in model.dimensions() {
+        for dimension in dimensions(&model) {
             for (path, _) in model.paths(dimension) {
                 let [small, large] = [(); 2].map(|()| cheapest.next().expect("a count for each use"));
                 let line = format!("{}, {path}, {dimension}: {small}, then {large}", model.name);
@@ -42,6 +45,10 @@ fn ten_times_as_much_of_anything_else_adds_at_most_half_to_the_instructions_of_a
         }
     }
     assert!(excesses.is_empty(), "{excesses:#?}\nTo repeat a case, set {FILTER}='MODEL, DIMENSION'.");
+}
+
+fn dimensions(model: &Model) -> impl Iterator<Item = &'static str> {
+    model.dimensions().filter(|dimension| *dimension != LINEAR)
 }
 
 /// Returns the instructions of each call of [`counted_use`], and then those of the rest of the process.
@@ -65,7 +72,7 @@ fn count_instructions(model: &Model) -> Vec<u64> {
 }
 
 fn use_paths(model: &Model) {
-    let states = Vec::from_iter(model.dimensions().map(|dimension| model.small_and_large(dimension, SMALL)));
+    let states = Vec::from_iter(dimensions(model).map(|dimension| model.small_and_large(dimension, SMALL)));
 
     let mut switch = Command::new("vgdb")
         .args([&format!("--pid={}", std::process::id()), "--max-invoke-ms=0", "instrumentation", "on"])
@@ -75,7 +82,7 @@ fn use_paths(model: &Model) {
     while switch.try_wait().expect("it has started").is_none() {}
     assert!(switch.wait().expect("it has ended").success());
 
-    for (dimension, pair) in model.dimensions().zip(&states) {
+    for (dimension, pair) in dimensions(model).zip(&states) {
         for (_, path) in model.paths(dimension) {
             for (client, _kept) in pair {
                 (0..USES).for_each(|_| counted_use(client, *path));
