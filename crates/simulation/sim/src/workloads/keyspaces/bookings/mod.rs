@@ -118,6 +118,10 @@ impl Workload for Bookings {
     fn on_output(&mut self, cluster: &mut Cluster<'_>, _: u8, call: TaskId, output: Output) {
         let answer = Answer::receive(cluster, call, output);
         let Some(index) = self.calls.remove(&call) else { return };
+        // A lost response makes the client repeat a request that has taken effect.
+        if cluster.has_faults() && self.rng.chance(1, 6) {
+            return;
+        }
         let errand = &mut self.errands[index];
         if answer.code() == Some("too-late") {
             errand.answer = Some(false);
