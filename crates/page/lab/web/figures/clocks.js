@@ -28,7 +28,8 @@ const INTERVALS_MAX = 7;
 /** Room on the axis for the words after Bob's read. */
 const READ_LABEL_MS = 11;
 const MARGIN = 22;
-const READING_WIDTH = 130;
+/** Approximate width of a letter in a label. */
+const LETTER = 7.3;
 
 /** @typedef {Recording & {t:number}} State @typedef {typeof TOLD} Setting */
 
@@ -154,7 +155,12 @@ function drawing(run, t, { width, height }) {
     clients = 0.755 * height,
     axis = height - 26;
   /** @param {number} ms @param {number} y @param {string} text @param {string} [anchor] */
-  const label = (ms, y, text, anchor = 'middle') => s('text', { x: x(ms), y, 'text-anchor': anchor, text });
+  const label = (ms, y, text, anchor = 'middle') => {
+    const length = text.length * LETTER;
+    const before = { start: 0, middle: length / 2 }[anchor] ?? length;
+    const inside = Math.max(before, Math.min(width - length + before, x(ms)));
+    return s('text', { x: inside, y, 'text-anchor': anchor, text });
+  };
   /** @param {number} from @param {number} to @param {number} y @param {string} kind */
   const bar = (from, to, y, kind) =>
     s('rect', { class: kind, x: x(from), y: y - 12, width: Math.max(0, x(to) - x(from)), height: 24, rx: 4 });
@@ -175,11 +181,7 @@ function drawing(run, t, { width, height }) {
         d: 'M0 2V-10',
         transform: `translate(${x(middle)} ${y}) rotate(${6 * (middle + (t % 1))})`,
       }),
-      s('text', {
-        x: Math.max(READING_WIDTH / 2, Math.min(width - READING_WIDTH / 2, x(middle))),
-        y: y - 24,
-        text: reading,
-      }),
+      label(middle, y - 24, reading),
     );
   });
   const { transfer_timestamp: transfer, read_timestamp: read } = run,
