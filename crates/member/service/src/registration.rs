@@ -145,7 +145,7 @@ macro_rules! data_models {
                 fn digest(&self, view: &View) -> Digest {
                     // Members of cluster version 3 must get the same digest, and lack the model of undo.
                     // Only the running checksum covers it.
-                    let is_compared = |prefixes: RangeInclusive<u8>| !prefixes.contains(&$crate::undo::PREFIX);
+                    let is_compared = |keys: RangeInclusive<u8>| !keys.contains(&$crate::undo::PREFIX);
                     let digests =
                         [$(is_compared(<$model>::PREFIXES).then(|| DataModel::digest(&self.$field, view))),*];
                     chain_digests(digests.into_iter().flatten().collect())

@@ -1,7 +1,7 @@
 //! Writes that bring back keys and nodes from an earlier state, for `synod undo`.
 //!
-//! The command first *compares* each saved [`Item`] with the cluster, and shows the result. It then writes the
-//! items in numbered [`Step`]s. A step compares again when it is applied, and writes only the items whose
+//! The command first *compares* each saved [`Item`] with the cluster, and shows the result. It then writes
+//! the items in numbered steps. A step compares again when it is applied, and writes only the items whose
 //! result is unchanged. So it never replaces a write that the operator has not seen.
 //!
 //! That alone would not make a retry safe: a client may delete a key between two attempts of the step that

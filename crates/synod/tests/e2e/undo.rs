@@ -181,7 +181,7 @@ fn command_of_guide(option: &str, before: &str, backup: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Returns a time that separates all earlier writes from later ones, although the history counts milliseconds.
+/// Returns a time that separates all earlier writes from later ones. The history counts milliseconds.
 fn now() -> String {
     let now = humantime::format_rfc3339_nanos(std::time::SystemTime::now()).to_string();
     std::thread::sleep(Duration::from_millis(3));
