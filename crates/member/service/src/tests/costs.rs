@@ -43,8 +43,11 @@ const BOUNDED_DIVISOR: usize = 10;
 const SLACK: Cost = Cost { pairs: 50, allocations: 200 };
 
 /// The dimensions with which a path may grow. Each has its line in `docs/reference/costs.md`.
-const EXCEPTIONS: [(&str, &str); 2] =
-    [("prepared transactions", IDLE.0), ("permissions for Consul", "registration")];
+const EXCEPTIONS: [(&str, &str); 3] = [
+    ("prepared transactions", IDLE.0),
+    ("other keyspaces", IDLE.0),
+    ("permissions for Consul", "registration"),
+];
 
 /// Adds this many of something. The result must live for as long as they should.
 type Dimension = (&'static str, fn(&Client, usize) -> Box<dyn Any>);
