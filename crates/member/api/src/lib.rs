@@ -21,6 +21,7 @@ pub mod lease;
 pub mod locks;
 pub mod monitoring;
 mod numbers;
+mod order_request;
 pub mod orders;
 pub mod participants;
 pub mod recovery;

@@ -1,7 +1,7 @@
 //! Sagas, below `/v1/sagas` and `/v1/saga-results`.
 
 use crate::Text;
-use crate::orders::OrderRequest;
+use crate::order_request::OrderRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
