@@ -82,7 +82,7 @@ function approval(saga, step) {
     done: `Approved step ${step}.`,
     consequence: 'The saga continues as soon as the earlier steps are done.',
     fields: hasAction ? [] : [{ name: 'value', label: 'A value as JSON, if later steps need one' }],
-    command: ({ value }) => cli('saga approve', [saga.saga], { step, value }),
+    command: ({ value }) => cli('saga approve', [saga.saga], { step, output: value }),
     run: ({ value }) => change(`${stepPath(saga, step)}/approve`, value ? { value: parsed(value) } : {}),
   };
 }

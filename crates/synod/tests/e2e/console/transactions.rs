@@ -88,9 +88,9 @@ fn the_console_approves_with_a_value_skips_a_timer_and_refuses() {
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     let saga = json!({"name": "review", "steps": [
-        {"name": "first", "waits-for-person": true},
+        {"name": "first", "waits-for-person": true, "deadline-ms": 3_600_000},
         {"name": "timer", "wait-ms": 3_600_000, "after": ["first"]},
-        {"name": "second", "waits-for-person": true, "after": ["timer"]},
+        {"name": "second", "waits-for-person": true, "deadline-ms": 3_600_000, "after": ["timer"]},
         {"name": "book", "service": "default", "action": {"ops": []}, "pivot": true, "after": ["second"]},
     ]});
     let id = api(&mut page, &format!("change('/v1/sagas', {saga})"))["saga"].clone();
