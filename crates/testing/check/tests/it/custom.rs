@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use serde_json::{Value, json};
 use synod_check::answer::Answer;
 use synod_check::history::{Call, Header, History, Operation, Outcome, Reply};
-use synod_check::judge::{Consistency, Criteria, Judgement, decide, judge};
+use synod_check::judge::{Consistency, Criteria, Judgement, decide, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::model::{Program, Sequence};
 use synod_check::{Error, ReadLimits, import};
@@ -180,7 +180,8 @@ fn a_model_of_a_queue_agrees_with_the_built_in_one() {
         }
         for model in [Some(Consistency::Linearizable), Some(Consistency::Sequential)] {
             let own = Fake::new(|request, _| queue(request, 1)).answer(&history, model);
-            let built_in = judge(&history, None, model, &Limits::default(), &mut || false).expect("a queue");
+            let built_in =
+                judge_excerpt(&history, None, model, &Limits::default(), &mut || false).expect("a queue");
             let built_in = &built_in.findings[0].answer;
             assert_eq!(
                 (own.is_yes(), own.is_no()),

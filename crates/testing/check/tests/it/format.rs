@@ -177,7 +177,7 @@ fn a_judgement_needs_memory_for_every_operation() {
     let history = recorder.finish();
     let first = |bytes_max| {
         let limits = Limits { bytes_max, ..Limits::default() };
-        let judgement = synod_check::judge::judge(&history, None, None, &limits, &mut || false);
+        let judgement = synod_check::judge::judge_excerpt(&history, None, None, &limits, &mut || false);
         judgement.expect("a kv history").findings.swap_remove(0).answer
     };
     assert!(first(usize::MAX).is_yes());

@@ -1,7 +1,7 @@
 //! The workloads of Maelstrom, and the isolation levels under Elle's names.
 
 use synod_check::answer::Answer;
-use synod_check::judge::{Consistency, Object, judge};
+use synod_check::judge::{Consistency, Object, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::{Error, ReadLimits, import};
 
@@ -26,7 +26,8 @@ pub(crate) fn edn(operations: &str) -> String {
 pub(crate) fn verdict(operations: &str, object: Option<Object>, model: Option<&str>) -> &'static str {
     let (history, _) = import::any(edn(operations).as_bytes(), ReadLimits::default()).expect(operations);
     let model = model.map(|name| Consistency::named(name).expect(name));
-    let judgement = judge(&history, object, model, &Limits::default(), &mut || false).expect(operations);
+    let judgement =
+        judge_excerpt(&history, object, model, &Limits::default(), &mut || false).expect(operations);
     match &judgement.verdict().expect("a verdict").answer {
         Answer::Yes(_) => "yes",
         Answer::No(reason) => reason.anomaly.unwrap_or("no"),
@@ -131,7 +132,7 @@ fn a_history_that_does_not_fit_its_guessed_object_has_no_verdict() {
     ] {
         let (history, _) = import::any(edn(operations).as_bytes(), ReadLimits::default()).expect(operations);
         assert_eq!(Object::of(&history), guess);
-        let result = judge(&history, None, None, &Limits::default(), &mut || false);
+        let result = judge_excerpt(&history, None, None, &Limits::default(), &mut || false);
         assert!(matches!(result, Err(Error::UnknownObject { .. })), "{operations}: {result:?}");
         assert!(!["yes", "unknown"].contains(&verdict(operations, Some(guess), None)), "{operations}");
     }

@@ -2,7 +2,7 @@
 //! object.
 
 use synod_check::answer::Answer;
-use synod_check::judge::{Consistency, judge};
+use synod_check::judge::{Consistency, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::{ReadLimits, import};
 
@@ -23,7 +23,7 @@ fn verdict(text: &str) -> (Verdict, String) {
         Ok((history, _)) => history,
         Err(error) => return (Unusable(""), error.to_string()),
     };
-    match judge(&history, None, None, &Limits::default(), &mut || false) {
+    match judge_excerpt(&history, None, None, &Limits::default(), &mut || false) {
         Err(error) => (Unusable(""), error.to_string()),
         Ok(judgement) => match &judgement.findings[0].answer {
             Answer::Yes(proof) => (Holds, proof.words.clone()),
@@ -950,7 +950,7 @@ fn aborted_writes_and_zeros_in_plumes_format() {
 /// Returns the answer for one model.
 fn answer(text: &str, model: Consistency) -> Answer {
     let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("it is valid");
-    let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false);
+    let judgement = judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false);
     judgement.expect("it is valid").findings.remove(0).answer
 }
 
@@ -1048,7 +1048,8 @@ fn conservation_needs_two_sums() {
 fn the_order_of_lines_does_not_decide_convergence_without_real_time() {
     let text = "w(1,1,0,0)\nr(1,0,1,1)\nr(1,1,2,2)\n";
     let history = import::plume(text.as_bytes(), ReadLimits::default()).expect("it is valid");
-    let judgement = judge(&history, None, Some(Consistency::Eventual), &Limits::default(), &mut || false);
+    let judgement =
+        judge_excerpt(&history, None, Some(Consistency::Eventual), &Limits::default(), &mut || false);
     assert!(!judgement.expect("it is valid").findings[0].answer.is_no());
 }
 
@@ -1057,7 +1058,7 @@ fn a_read_without_an_answer_satisfies_no_model() {
     let text = ours(r#""object":"kv""#, &[("a", r#""op":"get","key":"x""#, r#","result":9"#)]);
     let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("the lines are valid");
     for model in [Consistency::Sequential, Consistency::Causal, Consistency::Eventual] {
-        let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false);
+        let judgement = judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false);
         assert!(!judgement.is_ok_and(|judgement| judgement.findings[0].answer.is_yes()), "{model}");
     }
 }
@@ -1161,7 +1162,8 @@ fn a_write_of_unknown_outcome_follows_the_earlier_operations_of_its_session() {
     ] {
         let text = ours(r#""object":"register""#, told);
         let (history, _) = import::any(text.as_bytes(), ReadLimits::default()).expect("it is valid");
-        let judgement = judge(&history, None, Some(model), &Limits::default(), &mut || false).expect("valid");
+        let judgement =
+            judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false).expect("valid");
         let answer = &judgement.findings[0].answer;
         assert_eq!((answer.is_yes(), answer.is_no()), (holds, !holds), "{model}: {text}");
     }

@@ -3,7 +3,7 @@
 use crate::common::{Random, shown};
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, judge};
+use synod_check::judge::{Consistency, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::{ReadLimits, import};
 
@@ -111,7 +111,7 @@ fn assert_found(length: u64, write: impl Fn(&[Txn]) -> String) {
             let model =
                 if has_times { Consistency::Linearizable } else { Consistency::StrongSessionSerializable };
             let judgement =
-                judge(&history, None, Some(model), &Limits::default(), &mut || false).expect(&text);
+                judge_excerpt(&history, None, Some(model), &Limits::default(), &mut || false).expect(&text);
             let answer = &judgement.verdict().expect("a verdict").answer;
             let is_right = if is_planted { answer.is_no() } else { answer.is_yes() };
             assert!(is_right, "{violation}, seed {seed}, planted: {is_planted}: {answer:?}\n{text}");

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, History, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, Criteria, Judgement, decide, judge};
+use synod_check::judge::{Consistency, Criteria, Judgement, decide, judge_excerpt};
 use synod_check::linearizable::Limits;
 use synod_check::{picture, report};
 
 fn judged(history: &History) -> Judgement {
-    judge(history, None, None, &Limits::default(), &mut || false).expect("known operations")
+    judge_excerpt(history, None, None, &Limits::default(), &mut || false).expect("known operations")
 }
 
 /// Generates a stale read after many writes. The name of a client contains HTML.
@@ -140,7 +140,8 @@ fn the_size_of_a_page_is_bounded() {
         recorder.complete(Nanos(number * 2 + 1), read, Outcome::Ok(Reply::value(value.as_str())));
     }
     let history = recorder.finish();
-    let judgement = judge(&history, None, None, &Limits::default(), &mut || false).expect("a register");
+    let judgement =
+        judge_excerpt(&history, None, None, &Limits::default(), &mut || false).expect("a register");
     assert!(judgement.findings[0].answer.is_no());
     let page = picture::html(&history, &judgement, &value);
     assert!(page.len() < 200_000, "{} bytes", page.len());
