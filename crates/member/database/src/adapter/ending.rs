@@ -111,8 +111,8 @@ fn on_abort(txn: TxnId, state: TxnState, is_below_floor: bool) -> Plan<()> {
 }
 
 /// Acknowledges a commit of a transaction that is no longer prepared. It was committed if and only if its
-/// mark exists. A heuristic abort is acknowledged too: the damage is recorded durably, so the coordinator can
-/// forget its decision.
+/// mark exists, or the floor has passed it. A heuristic abort is acknowledged too: the damage is recorded
+/// durably, so the coordinator can forget its decision.
 fn acknowledge_mark(txn: TxnId) -> Answer {
     state_after(Operation::Confirm).and_then(move |adapter, state| {
         let recorded = match (state.heuristic, state.mark) {
@@ -120,6 +120,8 @@ fn acknowledge_mark(txn: TxnId) -> Answer {
             (Some(Decision::Commit), _) => forget_note(),
             (Some(Decision::Abort), _) => contradict(txn, Decision::Abort),
             (None, Some(Mark::Committed { .. })) => done(()),
+            // The floor has risen since the look-up, and has deleted the mark.
+            (None, None) if state.fence.is_some_and(|fence| txn < fence.floor) => done(()),
             (None, _) => fail(lose(adapter, txn)),
         };
         recorded.map(move |adapter, ()| adapter.acknowledge(txn))
