@@ -67,8 +67,8 @@ pub struct SnapshotSave {
     /// Verify and copy this file, such as a scheduled backup, instead of asking the cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["allow_stale", "without_group"])]
     pub from: Option<PathBuf>,
-    /// Encrypt the backup to this public key from `age-keygen`; can be repeated. An encrypted --from is copied
-    /// as it is
+    /// Encrypt the backup to this public key from `age-keygen`; can be repeated. An encrypted --from is
+    /// copied as it is
     #[arg(long = "recipient", value_name = "KEY", env = "SYNOD_BACKUP_RECIPIENT", value_delimiter = ',')]
     pub recipients: Vec<String>,
     #[command(flatten)]

@@ -180,7 +180,8 @@ impl Transaction {
     }
 
     /// Adds work to the commit: JSON for a service, a [`Statement`](crate::Statement) for a database, or an
-    /// [`Operation`] for a keyspace. It runs after the other writes, and this transaction's reads do not see it.
+    /// [`Operation`] for a keyspace. It runs after the other writes, and this transaction's reads do not see
+    /// it.
     ///
     /// The result is that of all work at the participant: a service's response to the prepare, or a list with
     /// an element for each statement of a database, or for each read of a keyspace.

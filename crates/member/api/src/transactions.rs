@@ -28,8 +28,8 @@ pub struct TransactionRequest {
     /// The order that this transaction executes. `branches` may then be empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<OrderRequest>,
-    /// A saga that starts if and only if the transaction commits. It has no `order` of its own. `branches` may
-    /// then be empty.
+    /// A saga that starts if and only if the transaction commits. It has no `order` of its own. `branches`
+    /// may then be empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub saga: Option<SagaRequest>,
 }

@@ -1,8 +1,8 @@
 //! The times of revisions, so that an operator can name an earlier state by its time.
 //!
 //! The first revision of each millisecond gets a *mark* with the time of its log entry. So does every
-//! revision that is a multiple of [`MARK_INTERVAL`], which gives a binary search keys to look up. Marks are in
-//! the index of changes, just before the changes of their revision, so a compaction removes them with those.
+//! revision that is a multiple of [`MARK_INTERVAL`], which gives a binary search keys to look up. Marks are
+//! in the index of changes, just before the changes of their revision, so a compaction removes them too.
 //! Revisions from before cluster version 4, and those from a backup, have no marks.
 
 use crate::command::{Command, Outcome};

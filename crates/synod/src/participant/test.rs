@@ -462,8 +462,8 @@ impl Tester {
         self.ask_beside_copies("a compensation", message).await.map(drop)
     }
 
-    /// Sends a request that must succeed. Like Synod, it tries again after an unmarked refusal, which may only
-    /// mean that a copy is still running.
+    /// Sends a request that must succeed. Like Synod, it tries again after an unmarked refusal, which may
+    /// only mean that a copy is still running.
     async fn ask_beside_copies(&self, what: &str, message: Message) -> Checked<Bytes> {
         let until = Instant::now() + COPY_TIMEOUT;
         loop {

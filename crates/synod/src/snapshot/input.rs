@@ -16,8 +16,8 @@ pub struct Decryption {
 }
 
 impl Decryption {
-    /// Calls `read` with an unencrypted snapshot. For standard input or an encrypted file, that is a temporary
-    /// file in a private directory.
+    /// Calls `read` with an unencrypted snapshot. For standard input or an encrypted file, that is a
+    /// temporary file in a private directory.
     pub fn with_plain<T>(
         &self,
         file: &Path,

@@ -100,8 +100,8 @@ impl<'a> BackupWriter<'a> {
         Ok(BackupWriter { path, output: Output::Encrypted(encryptor.wrap_output(file)?, own) })
     }
 
-    /// Syncs the file, and [verifies](verify_snapshot) it. An encrypted one is first decrypted to the new file
-    /// `scratch`, in a private directory that the caller removes.
+    /// Syncs the file, and [verifies](verify_snapshot) it. An encrypted one is first decrypted to the new
+    /// file `scratch`, in a private directory that the caller removes.
     ///
     /// # Errors
     /// [`Error::Snapshot`] if it is not an intact snapshot. Other errors if a file cannot be written.
@@ -149,8 +149,8 @@ pub fn is_encrypted(file: &Path) -> bool {
 /// Decrypts a backup to the new file `to`. `identities` is the text of a file from `age-keygen`.
 ///
 /// # Errors
-/// [`Error::Config`] if that text has no key, and [`Error::Snapshot`] if the backup is damaged or is for other
-/// keys. Other errors if `to` cannot be written.
+/// [`Error::Config`] if that text has no key, and [`Error::Snapshot`] if the backup is damaged or is for
+/// other keys. Other errors if `to` cannot be written.
 pub fn decrypt_snapshot(file: &Path, identities: &str, to: &Path) -> Result<(), Error> {
     let parsed =
         IdentityFile::from_buffer(identities.as_bytes()).ok().and_then(|it| it.into_identities().ok());

@@ -62,8 +62,8 @@ impl Config {
         (self.memory_bytes() / 5).max(if is_set { self.weak_keyspace_quota } else { 0 })
     }
 
-    /// Returns the size of the records from which a list of Consul is sent in parts. The JSON of a smaller one
-    /// takes about twice as much again.
+    /// Returns the size of the records from which a list of Consul is sent in parts. The JSON of a smaller
+    /// one takes about twice as much again.
     pub(crate) fn consul_list_bytes(&self) -> u64 {
         (self.memory_bytes() / 8).max(self.result_size_max)
     }

@@ -14,8 +14,8 @@
 //! With `Synod-Refusal: open`, a refusal is not final and should not be remembered: the step
 //! may be repeated after someone has fixed the cause.
 //!
-//! [`Response`] has the meaning of the responses. **A timeout is not a failure**: the outcome is unknown, and the
-//! request is repeated.
+//! [`Response`] has the meaning of the responses. **A timeout is not a failure**: the outcome is unknown, and
+//! the request is repeated.
 //!
 //! [`Reservations`]: reservations::Reservations
 

@@ -35,8 +35,8 @@ const USERS_MAX: usize = 1_024;
 const CACHED_PER_HASH: u32 = 16;
 /// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum time between two logouts or password changes of one user. Each makes all requests in progress begin
-/// again.
+/// Minimum time between two logouts or password changes of one user. Each makes all requests in progress
+/// begin again.
 const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// State of authentication at this member.

@@ -2,7 +2,8 @@
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
 //! sagas at keyspaces. `groups::leader` connects them to the other groups of the cluster. `fencing` checks
-//! sequencers, `acknowledgements` holds the response to a commit back, and `saga_start` begins a saga with it.
+//! sequencers, `acknowledgements` holds the response to a commit back, and `saga_start` begins a saga with
+//! it.
 
 mod acknowledgements;
 mod expiry;

@@ -39,8 +39,8 @@ pub struct Transaction {
     pub guard: Bytes,
     /// Name of the user or the host that other groups charge for their part of the work. Empty if unknown.
     pub client: String,
-    /// A saga that begins if and only if the transaction commits. It needs the first group and cluster version
-    /// 4, and its [`Label`](crate::Label) has no key.
+    /// A saga that begins if and only if the transaction commits. It needs the first group and cluster
+    /// version 4, and its [`Label`](crate::Label) has no key.
     pub saga: Option<Plan>,
 }
 

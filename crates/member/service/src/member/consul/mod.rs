@@ -103,7 +103,8 @@ impl Config {
 #[derive(Clone, Debug)]
 pub enum Request {
     /// A request to the HTTP API. A list beyond [`Config::list_bytes_max`] has several responses, each a
-    /// [`Response::Read`] with its next records. All but the last are an [`Output::Part`](super::Output::Part).
+    /// [`Response::Read`] with its next records. All but the last are an
+    /// [`Output::Part`](super::Output::Part).
     Http {
         /// The [route](synod_consul::api::Endpoint::route) of its endpoint.
         route: Route,

@@ -3,7 +3,8 @@
 //! A ticket counts as a login only for a [publication](synod_consul::Publication). It is the cluster's
 //! signature of a user's name and bcrypt hash. So it cannot be used to guess the password, it ends with the
 //! password, and the holder of a backup cannot forge one. It names its key, which a restored or recovered
-//! cluster [inherits](synod_auth::Auth::has_inherited), because agents must then publish their services again.
+//! cluster [inherits](synod_auth::Auth::has_inherited), because agents must then publish their services
+//! again.
 
 use crate::member::Context;
 use crate::member::logins::issuer;

@@ -276,7 +276,8 @@ fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ent
         return cx.submit_in_turn(cx.id(), request, work);
     }
     let ticket = cx.submit(request);
-    // The entries of two-phase commit count too, so that their backlog waits in the window and not in the log.
+    // The entries of two-phase commit count too, so that their backlog waits in the window and not in the
+    // log.
     cx.tasks.window.occupy(ticket.id, work.max(replication));
     ticket
 }

@@ -19,8 +19,8 @@ const INACTIVE_MARK: &[u8] = br#"{"inactive":true,"#;
 pub const INACTIVE: &str = "this cluster was restored, and calls no participant yet. If the old cluster is gone \
                             for good, run `synod participant activate`";
 
-/// Returns the registration of a participant, unless it is inactive, it lacks its credentials, or this release
-/// cannot read it.
+/// Returns the registration of a participant, unless it is inactive, it lacks its credentials, or this
+/// release cannot read it.
 pub fn of(participant: &ExternalParticipant) -> Option<Registration> {
     serde_json::from_slice(&participant.description).ok()
 }

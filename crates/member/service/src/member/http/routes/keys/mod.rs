@@ -193,9 +193,9 @@ routes!(
 
     /// Follow the changes of keys
     ///
-    /// For a linearizable or sequential keyspace. The first pages list all keys. Send each response's `next` as
-    /// `after`, with the same prefix. After the last page, the request waits until keys may have changed, and
-    /// returns only those. If they are not known, `reset` is true and the list begins again.
+    /// For a linearizable or sequential keyspace. The first pages list all keys. Send each response's `next`
+    /// as `after`, with the same prefix. After the last page, the request waits until keys may have changed,
+    /// and returns only those. If they are not known, `reset` is true and the list begins again.
     #[route(
         "GET /v1/keyspaces/{keyspace}/changes",
         Access::Read(Scope::Keyspace),
