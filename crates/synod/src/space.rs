@@ -164,7 +164,7 @@ async fn prune_in_parts(cluster: &Cluster, mut request: orders::PruneOrders) -> 
     let progress = Progress::spinner();
     let mut pruned = 0;
     loop {
-        let part = client.call(&api::request(Method::POST, "/v1/orders/prune", &request)).await;
+        let part = client.call(&api::request(Method::POST, "/v1/prune-orders", &request)).await;
         let failed = |error| Failure::from(error).with(&format!("at least {pruned} orders were pruned"));
         let part: OrdersPruned = part.map_err(failed)?;
         pruned += part.pruned;

@@ -14,7 +14,7 @@ use synod_replica::disk_space::Reserve;
 const SECOND: Duration = Duration::from_secs(1);
 const BEGIN: &str = "POST /v1/sagas";
 const RUN: &str = "POST /v1/transactions";
-const PRUNE: &str = "POST /v1/orders/prune";
+const PRUNE: &str = "POST /v1/prune-orders";
 
 /// Returns an administrator, and two users who may run transactions and sagas.
 fn cluster(change: impl Fn(&mut Config)) -> [Client; 3] {

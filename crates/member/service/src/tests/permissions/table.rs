@@ -230,7 +230,7 @@ fn routes() -> Vec<Case> {
         http("POST /v1/sagas", steps, with_work(Scope::Sagas)),
         http("GET /v1/sagas", "", one(scoped(Scope::Sagas, "", Write))),
         http("GET /v1/orders/{id}", "", User),
-        http("POST /v1/orders/prune", json!({}), Root),
+        http("POST /v1/prune-orders", json!({}), Root),
         http("GET /v1/sagas/{id}", "", one(scoped(Scope::Sagas, "", Read))),
         http("POST /v1/sagas/{id}/steps/{step}/resolve", json!({}), Root),
         http("POST /v1/saga-results", json!({}), AnyLike(named(Scope::Participant, "shop"))),

@@ -54,7 +54,7 @@ routes!(
     /// Removes finished orders before the end of their retention. **A retry of a pruned order runs its work
     /// again.** One request examines a few hundred orders, so repeat it with `after` while there is a `next`.
     #[route(
-        "POST /v1/orders/prune",
+        "POST /v1/prune-orders",
         Access::Admin,
         leader_only,
         without_space,
