@@ -251,8 +251,9 @@ fn a_restore_reports_unfinished_sagas_and_does_not_reuse_their_ids() {
 
     let (new, left) = restored("raft", &file);
     let there = new.endpoint(0);
-    assert_eq!(left.len(), 1, "{left:?}");
+    assert_eq!(left.len(), 2, "{left:?}");
     assert!(left[0].contains("after the backup"), "{left:?}");
+    assert!(left[1].contains("synod participant activate"), "{left:?}");
     let owner = until("the keyspace is read", || {
         let answer = ask(&there, "GET", "/v1/keyspaces/accounts/keys/owner", &[], "");
         (answer.status == 200).then(|| answer.json())

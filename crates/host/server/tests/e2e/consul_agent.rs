@@ -266,7 +266,8 @@ fn a_slow_heartbeat_stays_open_so_that_its_login_can_finish() {
 fn an_agent_buffers_a_large_response_only_after_it_has_closed_a_client_that_reads_none() {
     let member = TcpListener::bind("127.0.0.1:0").expect("a port");
     let agent = Agent::start_with(vec![member.local_addr().expect("an address").to_string()], |_| {});
-    let large = vec![0; 48 << 20];
+    // A larger response is forwarded as it arrives.
+    let large = vec![0; 16 << 20];
     let mut clients = Vec::new();
     let is_buffered = |_| {
         let mut client = until("the agent", || TcpStream::connect(address(&agent.ports)).ok());
@@ -282,7 +283,9 @@ fn an_agent_buffers_a_large_response_only_after_it_has_closed_a_client_that_read
             .and_then(|()| socket.write_all(&large))
             .is_ok()
     };
-    assert!((0..2).all(is_buffered));
-    let received = std::io::copy(&mut clients[0], &mut std::io::sink()).unwrap_or(0);
-    assert!(received < large.len() as u64);
+    assert!((0..6).all(is_buffered));
+
+    let bytes = large.len() as u64;
+    let received = |client| std::io::copy(&mut std::io::Read::take(client, bytes), &mut std::io::sink());
+    assert!(clients.into_iter().any(|client| received(client).unwrap_or(0) < bytes));
 }
