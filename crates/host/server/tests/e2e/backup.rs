@@ -259,6 +259,7 @@ fn a_restore_reports_unfinished_sagas_and_does_not_reuse_their_ids() {
         (answer.status == 200).then(|| answer.json())
     });
     assert_eq!(owner["value"], "ada");
+    succeeds(&there, "POST", "/v1/activate-participants", &serde_json::Value::Null);
     let next = succeeds(&there, "POST", "/v1/sagas", &saga("shop")).json();
     assert_ne!(next["saga"], begun["saga"], "services and keyspaces remember the old one");
 }
