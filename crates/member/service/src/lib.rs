@@ -23,7 +23,6 @@ mod models;
 mod registration;
 #[cfg(test)]
 mod tests;
-pub mod undo;
 
 pub use machine::{ModelMachine, Snapshot, is_own};
-pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response};
+pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response, undo};

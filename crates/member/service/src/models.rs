@@ -1,9 +1,10 @@
 //! The list of data models, and the operations that span them.
 
+pub mod undo;
+
 use crate::alarms::Alarms;
 use crate::machine::ModelMachine;
 use crate::registration::data_models;
-use crate::undo::{self, Undo};
 use std::collections::BTreeSet;
 use synod_auth::Auth;
 use synod_consul::Consul;
@@ -18,6 +19,7 @@ use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
 use synod_replica::model::locks::last_generation;
 use synod_zookeeper::Tree;
+use undo::Undo;
 
 data_models! {
     /// The data models of a server.

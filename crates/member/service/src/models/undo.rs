@@ -9,7 +9,7 @@
 //!
 //! Keyspaces do not use these steps, because their keys may be in other groups, or not on the log at all.
 
-use crate::Models;
+use super::Models;
 use bytes::Bytes;
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
