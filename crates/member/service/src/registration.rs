@@ -2,6 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+/// Key prefix of the model of undo, which digests leave out.
+pub(crate) const UNDO_PREFIX: u8 = b'U';
+
 /// Defines a struct of data models that is itself a data model, and the enums `Query`, `Answer` and
 /// `Response` with one variant for each. An item of the list is `field: Variant(Type)`. If
 /// `=> function` follows, that applies the model's commands, and gets all models.
@@ -145,7 +148,8 @@ macro_rules! data_models {
                 fn digest(&self, view: &View) -> Digest {
                     // Members of cluster version 3 must get the same digest, and lack the model of undo.
                     // Only the running checksum covers it.
-                    let is_compared = |keys: RangeInclusive<u8>| !keys.contains(&$crate::undo::PREFIX);
+                    let is_compared =
+                        |keys: RangeInclusive<u8>| !keys.contains(&$crate::registration::UNDO_PREFIX);
                     let digests =
                         [$(is_compared(<$model>::PREFIXES).then(|| DataModel::digest(&self.$field, view))),*];
                     chain_digests(digests.into_iter().flatten().collect())

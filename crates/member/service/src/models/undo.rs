@@ -25,7 +25,7 @@ pub use synod_zookeeper::SavedNode;
 pub const ITEMS_MAX: usize = 512;
 
 /// First byte of the map keys.
-pub(crate) const PREFIX: u8 = b'U';
+pub(crate) const PREFIX: u8 = crate::registration::UNDO_PREFIX;
 /// First byte of a step.
 const TAG: u8 = 0x43;
 /// Key of the list of runs.
