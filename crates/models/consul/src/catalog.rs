@@ -7,9 +7,8 @@
 
 use crate::blocking::Topic;
 use crate::command::{CatalogVerb, Refusal};
-use crate::draft::{Draft, Effect, Step, subtract, validate};
+use crate::draft::{Draft, Effect, InstanceId, Step, subtract, validate};
 use crate::footprint;
-use crate::instances::InstanceId;
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
 use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
 use std::collections::BTreeSet;

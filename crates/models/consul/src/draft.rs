@@ -4,7 +4,6 @@ use crate::author::Author;
 use crate::blocking::Topic;
 use crate::command::{Limit, Limits, Refusal};
 use crate::footprint;
-use crate::instances::InstanceId;
 use crate::layout::{self, Header, NAME_BYTES_MAX, Usage};
 use crate::records::{Index, Indexed};
 use bytes::Bytes;
@@ -63,6 +62,20 @@ pub(crate) struct Staged {
     pub(crate) instances: BTreeSet<InstanceId>,
     /// Leases of the sessions that end directly after these changes, with the same index.
     pub(crate) ending: BTreeSet<i64>,
+}
+
+/// Identity of an instance. The names are in lower case, because the catalog ignores their case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct InstanceId {
+    pub(crate) service: String,
+    pub(crate) node: String,
+    pub(crate) id: String,
+}
+
+impl InstanceId {
+    pub(crate) fn new(service: &str, node: &str, id: &str) -> InstanceId {
+        InstanceId { service: service.to_ascii_lowercase(), node: node.to_ascii_lowercase(), id: id.into() }
+    }
 }
 
 pub(crate) struct Draft<'a> {

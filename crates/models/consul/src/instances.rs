@@ -2,20 +2,12 @@
 //!
 //! They are kept only in memory. A reader that is too far behind reads the whole service again.
 
-use crate::draft::{Draft, Step};
+use crate::draft::{Draft, InstanceId, Step};
 use crate::records::{Index, Row};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum number of remembered changes. A further one replaces the oldest.
 const CHANGES_MAX: usize = 4_096;
-
-/// Identity of an instance. The names are in lower case, because the catalog ignores their case.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct InstanceId {
-    pub(crate) service: String,
-    pub(crate) node: String,
-    pub(crate) id: String,
-}
 
 /// An instance whose service, node or checks have changed.
 #[derive(Debug)]
@@ -30,12 +22,6 @@ pub(crate) struct InstanceLog {
     changes: VecDeque<(Index, InstanceId)>,
     /// All changes after this index are present.
     floor: Index,
-}
-
-impl InstanceId {
-    pub(crate) fn new(service: &str, node: &str, id: &str) -> InstanceId {
-        InstanceId { service: service.to_ascii_lowercase(), node: node.to_ascii_lowercase(), id: id.into() }
-    }
 }
 
 impl InstanceLog {
