@@ -5,14 +5,11 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::fs::File;
-use std::net::IpAddr;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::{Certificate, TbsCertificate};
 
 /// Reads a whole file. Secrets and revocation lists may be binary, so a file that is not text stays as it is.
@@ -65,48 +62,6 @@ pub fn authority_validity(
     };
     let first = authorities.iter().enumerate().find(is_needed).map(|(_, authority)| authority);
     first.or(authorities.last()).map(validity)
-}
-
-/// The names that a certificate proves.
-#[derive(Debug)]
-pub struct CertificateNames {
-    /// Its common name, which is the user of a client.
-    pub common_name: String,
-    /// Its host names and IP addresses.
-    pub hosts: Vec<String>,
-    /// Its serial number in hexadecimal, by which a revocation list names it.
-    pub serial: String,
-}
-
-/// Reads the names of the first certificate in a file.
-///
-/// # Errors
-/// The file cannot be read, or has no certificate with a common name and only hosts as its other names.
-pub fn certificate_names(path: &Path) -> Result<CertificateNames, TlsError> {
-    let der = certificates(path)?.swap_remove(0);
-    let read = || {
-        let common_name = String::from_utf8(crate::port::common_names(&der).pop()?).ok()?;
-        let parsed = Certificate::from_der(&der).ok()?;
-        let others = parsed.tbs_certificate().get_extension::<SubjectAltName>().ok()?;
-        let hosts = others.iter().flat_map(|(_, names)| &names.0).map(host).collect::<Option<_>>()?;
-        let serial = parsed.tbs_certificate().serial_number().to_string();
-        Some(CertificateNames { common_name, hosts, serial })
-    };
-    read().ok_or_else(|| {
-        TlsError(format!("{} has no common name, or names that are not hosts", path.display()))
-    })
-}
-
-fn host(name: &GeneralName) -> Option<String> {
-    match name {
-        GeneralName::DnsName(name) => Some(name.to_string()),
-        GeneralName::IpAddress(octets) => {
-            let v4 = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
-            let v6 = <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from);
-            Some(v4.or(v6).ok()?.to_string())
-        }
-        _ => None,
-    }
 }
 
 /// Returns the readable certificates of a file.

@@ -20,6 +20,7 @@ mod client;
 mod files;
 #[cfg(test)]
 mod in_memory;
+mod names;
 mod options;
 #[cfg(feature = "client")]
 pub mod outgoing;
@@ -34,7 +35,8 @@ mod unsupported;
 
 #[cfg(feature = "client")]
 pub use client::{Client, ClientFiles, Identity, Protocol, dial, open};
-pub use files::{CertificateNames, authority_validity, certificate_names, chain_validity};
+pub use files::{authority_validity, chain_validity};
+pub use names::{CertificateNames, certificate_names};
 pub use options::{Security, TlsVersion};
 pub use peers::PeerTls;
 pub use port::{Accepting, PortTls, accept, client_port};
