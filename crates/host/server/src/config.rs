@@ -4,6 +4,7 @@ mod consul;
 mod declaration;
 mod memory;
 mod options;
+mod recipients;
 mod retention;
 mod tls;
 mod url;
@@ -12,6 +13,8 @@ mod zookeeper;
 
 pub use declaration::{About, Declaration};
 pub use options::{Config, HttpApiConfig, ZooKeeperConfig};
+pub(crate) use recipients::Identity;
+pub use recipients::Recipients;
 pub use retention::CompactionMode;
 pub(crate) use retention::parse_retention;
 pub use units::{parse_duration, parse_size};
@@ -90,7 +93,7 @@ impl Config {
         self.check_consul(&mut problems);
         self.check_memory(&mut problems);
         self.check_urls(&mut problems);
-        let recipients = crate::Recipients::parse(&self.backup_recipient);
+        let recipients = Recipients::parse(&self.backup_recipient);
         problems.extend(recipients.err().map(|why| format!("backup-recipient: {why}")));
         let retention = parse_retention(self.auto_compaction_mode, &self.auto_compaction_retention);
         problems.extend(retention.err().map(|why| format!("auto-compaction-retention: {why}")));

@@ -21,13 +21,13 @@ mod weak_files;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
-    BackupWriter, DataDirectory, Founders, Recipients, Remains, Restored, RestoredEtcd, SnapshotContents,
-    SnapshotInfo, decrypt_snapshot, is_encrypted, prepare_as_etcd, recover, recover_without,
-    restore_etcd_snapshot, restore_snapshot, verify_snapshot,
+    BackupWriter, DataDirectory, Founders, Remains, Restored, RestoredEtcd, SnapshotContents, SnapshotInfo,
+    decrypt_snapshot, is_encrypted, prepare_as_etcd, recover, recover_without, restore_etcd_snapshot,
+    restore_snapshot, verify_snapshot,
 };
 pub use config::{
-    About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,
-    parse_duration, parse_size,
+    About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Recipients, Url,
+    ZooKeeperConfig, parse_duration, parse_size,
 };
 pub use groups::bootstrap::{SecretFileError, read_group_secret};
 pub use server::{PreparedDirectory, Server, prepare_directory};

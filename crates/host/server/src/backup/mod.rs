@@ -32,7 +32,7 @@ mod write;
 
 pub(crate) use bolt_writer::first_bytes;
 pub use contents::SnapshotContents;
-pub use encryption::{BackupWriter, Recipients, decrypt_snapshot, is_encrypted};
+pub use encryption::{BackupWriter, decrypt_snapshot, is_encrypted};
 pub(crate) use etcd::HASH_BYTES;
 pub(crate) use etcd::is_etcd_database;
 pub use etcd::{RestoredEtcd, restore_etcd_snapshot};

@@ -7,8 +7,9 @@
 //! The trial restore of an encrypted backup runs in the data directory, which has the same data. So the
 //! directory of the backups never has anything unencrypted, not even for a moment.
 
-use super::encryption::{BackupWriter, Recipients};
+use super::encryption::BackupWriter;
 use super::restore::SnapshotInfo;
+use crate::config::Recipients;
 use bytes::Bytes;
 use std::fs;
 use std::io::{self, Write};

@@ -1,6 +1,7 @@
 //! Saves the backups that the member schedules. [`Series`] keeps their files.
 
-use crate::backup::{Recipients, Series};
+use crate::backup::Series;
+use crate::config::Recipients;
 use crate::host::{Runtime, services, snapshot};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{iter, thread};
