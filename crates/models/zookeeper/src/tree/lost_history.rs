@@ -76,7 +76,7 @@ impl Tree {
 }
 
 impl LostHistory {
-    fn raise(self, mut node: Record) -> Record {
+    pub(super) fn raise(self, mut node: Record) -> Record {
         node.version += self.gap(node.version as i32).cast_signed();
         node.aversion += self.gap(node.aversion as i32).cast_signed();
         // A container is deleted once it has had a child, and its numbers then begin again anyway.
@@ -87,7 +87,7 @@ impl LostHistory {
     }
 
     /// Returns the numbers that a counter skips. It does not overflow by that, and skips none if it has.
-    fn gap(self, counter: i32) -> u64 {
+    pub(super) fn gap(self, counter: i32) -> u64 {
         let Ok(counter) = u64::try_from(counter) else { return 0 };
         let left = u64::from(i32::MAX.cast_unsigned()) - counter;
         let age = self.duration.as_millis();

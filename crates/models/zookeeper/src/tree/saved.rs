@@ -1,16 +1,18 @@
 //! Nodes of an earlier tree, which `synod undo` writes into this one as ordinary changes.
 //!
-//! A node keeps its data, ACL and kind. Its versions and sequence numbers continue after the saved ones, so
-//! that old conditions fail, and new sequential nodes do not collide with those that are brought back.
+//! A node keeps its data, ACL and kind. Its versions and sequence numbers skip those that it may have used
+//! after it was saved, [as in a restore](super::lost_history). So old conditions fail, and no number repeats.
 
 use super::Tree;
 use super::draft::{Draft, next_version};
 use super::layout::{Kind, Record};
+use super::lost_history::LostHistory;
 use crate::limits::Limits;
 use crate::path;
 use crate::protocol::EventKind;
 use bytes::Bytes;
 use std::ops::ControlFlow;
+use std::time::Duration;
 use synod_protocols::{Wire, wire_format};
 use synod_replica::WallTime;
 use synod_replica::model::{Context, ModelError};
@@ -29,9 +31,11 @@ pub struct SavedNode {
     record: Record,
     /// Next sequence number of its parent.
     parent_created: u64,
+    /// Time of the earlier tree, in milliseconds since 1970.
+    saved_ms: u64,
 }
 
-wire_format!(struct SavedNode { path, data, record, parent_created });
+wire_format!(struct SavedNode { path, data, record, parent_created, saved_ms });
 
 impl SavedNode {
     /// True for an ephemeral sequential node, which is how clients queue for locks and elections.
@@ -43,16 +47,18 @@ impl SavedNode {
 
 impl Tree {
     /// Visits the ancestors of `root` and then its subtree, depth first, without the built-in nodes. Visits
-    /// nothing unless `root` exists.
+    /// nothing unless `root` exists. `saved` is the time of this tree.
     ///
     /// # Errors
     /// The state cannot be read.
     pub fn visit_saved(
         &self,
         root: &str,
+        saved: WallTime,
         visit: &mut dyn FnMut(SavedNode) -> ControlFlow<()>,
     ) -> Result<(), ModelError> {
-        let mut visit_path = |path: &str| Ok(self.saved(path)?.is_none_or(|node| visit(node).is_continue()));
+        let mut visit_path =
+            |path: &str| Ok(self.saved(path, saved)?.is_none_or(|node| visit(node).is_continue()));
         if self.record(root)?.is_none() {
             return Ok(());
         }
@@ -126,7 +132,7 @@ impl Tree {
         Ok(true)
     }
 
-    fn saved(&self, path: &str) -> Result<Option<SavedNode>, ModelError> {
+    fn saved(&self, path: &str, saved: WallTime) -> Result<Option<SavedNode>, ModelError> {
         let Some(parent) = path::parent(path).filter(|_| !path::is_within(path, path::SYSTEM)) else {
             return Ok(None);
         };
@@ -136,13 +142,17 @@ impl Tree {
             data: self.data(path, &record)?,
             record: Record { data: None.into(), ..record },
             parent_created: parent.created,
+            saved_ms: saved.0,
         }))
     }
 }
 
 impl Draft<'_> {
     fn recreate(&mut self, saved: SavedNode, limits: Limits) -> Result<bool, ModelError> {
-        let SavedNode { path, data, record, parent_created } = saved;
+        let SavedNode { path, data, record, parent_created, saved_ms } = saved;
+        let duration = Duration::from_millis(self.time().unsigned_abs().saturating_sub(saved_ms));
+        let lost = LostHistory { duration, changes_max: u64::MAX };
+        let record = lost.raise(record);
         let parent_path = path::parent(&path).unwrap_or_default();
         let kind = restarted(record.kind);
         let Some(mut parent) = self.get(parent_path)? else { return Ok(false) };
@@ -165,7 +175,10 @@ impl Draft<'_> {
             data: data.into(),
             ..Record::default()
         };
-        parent.created = parent.created.max(parent_created.saturating_sub(1));
+        // Such a parent is a container, or a client has created it again.
+        if parent.created < parent_created {
+            parent.created = parent_created + lost.gap(parent_created as i32);
+        }
         self.insert(&path, node, parent_path, parent);
         Ok(true)
     }
