@@ -13,15 +13,14 @@ use crate::recover::{Revisions, start_command};
 use clap::{Args, Subcommand};
 use http::HeaderValue;
 use serde_json::{Value, json};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use synod_launcher::PrivateDirectory;
 use synod_replica::identity::shell_word;
 use synod_server::{BackupWriter, Error, Founders, MemberAddress, Recipients, SnapshotInfo};
-use tempfile::TempDir;
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\
@@ -159,11 +158,18 @@ pub fn run(command: &SnapshotCommand) -> Done {
     }
 }
 
-/// Returns a private directory, and the path of a snapshot in it. Verifying a snapshot needs a file.
-fn scratch() -> Result<(TempDir, PathBuf), Failure> {
-    let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
-    let directory = directory
-        .map_err(|error| Failure::Storage(format!("{error}: set TMPDIR to a writable directory.")))?;
+/// Returns a directory for unencrypted data, which is removed even if the command is killed.
+pub fn private_directory() -> Result<PrivateDirectory, Failure> {
+    PrivateDirectory::create().map_err(|error| {
+        Failure::Storage(format!(
+            "Cannot create a temporary directory ({error}). Set TMPDIR to a writable one."
+        ))
+    })
+}
+
+/// Returns such a directory, and the path of a snapshot in it. Verifying a snapshot needs a file.
+fn scratch() -> Result<(PrivateDirectory, PathBuf), Failure> {
+    let directory = private_directory()?;
     let path = directory.path().join("stream.snapshot");
     Ok((directory, path))
 }

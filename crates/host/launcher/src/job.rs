@@ -12,6 +12,7 @@ mod helper;
 mod members;
 mod terminal;
 
+use crate::helper::{RELAYED, STOP_REQUESTS, command as helper_command, subscribe};
 use members::Members;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, getpid, kill_current_process_group, kill_process,
@@ -25,19 +26,13 @@ use std::task::Poll;
 use std::time::Duration;
 use terminal::Terminal;
 use tokio::io::AsyncReadExt;
-use tokio::signal::unix::{self, SignalKind};
+use tokio::signal::unix;
 
-pub use helper::maybe_run_helper;
+pub(crate) use helper::maybe_help;
 pub(crate) use members::list;
 
 /// Interval of the search for processes that the command has left behind. Their end sends no signal.
 const POLL: Duration = Duration::from_millis(250);
-
-/// Signals that ask for the end of a job.
-const STOP_REQUESTS: [Signal; 2] = [Signal::INT, Signal::TERM];
-/// The other usual signals that would end or suspend a process.
-const RELAYED: [Signal; 7] =
-    [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::TSTP, Signal::TTIN, Signal::TTOU];
 
 /// An event that the owner of a job must handle.
 #[derive(Debug)]
@@ -54,7 +49,7 @@ pub enum JobEvent {
 
 /// A command with its process group and its descendants. Dropping it kills them.
 ///
-/// The program must call [`maybe_run_helper`] at its start.
+/// The program must call [`maybe_run_helper`](crate::maybe_run_helper) at its start.
 #[derive(Debug)]
 pub struct Job {
     guard: Child,
@@ -73,7 +68,7 @@ impl Job {
     /// The guard cannot be started.
     pub async fn new() -> io::Result<Job> {
         let signals = subscribe(&STOP_REQUESTS)?;
-        let mut command = helper::command(helper::GUARD)?;
+        let mut command = helper_command(helper::GUARD)?;
         let mut guard = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let ready = guard.stdout.take().expect("it is a pipe");
         let job = Job {
@@ -267,11 +262,6 @@ impl Drop for Job {
             let _ = child.wait();
         }
     }
-}
-
-/// Replaces the default actions of signals, for as long as this process runs.
-fn subscribe(signals: &[Signal]) -> io::Result<Vec<(Signal, unix::Signal)>> {
-    signals.iter().map(|signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?))).collect()
 }
 
 fn exit_status(status: &WaitIdStatus) -> Option<ExitStatus> {

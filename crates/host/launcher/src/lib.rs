@@ -1,18 +1,29 @@
 //! Child processes: the servers of demos, benchmarks and tests, and the command of a lock.
 
+mod helper;
 mod job;
+mod private_directory;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitCode, ExitStatus, Stdio};
 use tokio::io::BufReader;
 use tokio::signal::unix::{self, SignalKind};
 
-pub use job::{Job, JobEvent, maybe_run_helper};
+pub use job::{Job, JobEvent};
+pub use private_directory::PrivateDirectory;
 pub use rustix::process::Signal;
+
+/// Does the work of a helper process of a [`Job`] or a [`PrivateDirectory`] if this is one, and returns its
+/// exit code.
+pub fn maybe_run_helper() -> Option<ExitCode> {
+    let role = std::env::args_os().nth(1)?;
+    let result = job::maybe_help(&role).or_else(|| private_directory::maybe_help(&role))?;
+    Some(result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+}
 
 /// A child process. Dropping it kills the process.
 ///

@@ -2,44 +2,29 @@
 
 use super::members::{Members, group_of, parse_id};
 use super::terminal::Terminal;
-use super::{RELAYED, STOP_REQUESTS, subscribe};
+use crate::helper::report_ready;
 use rustix::process::{Pid, Signal, getpid, getppid};
-use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Stdio};
+use std::ffi::OsStr;
+use std::io;
 
 /// Argument of the process that kills the job after the end of its parent.
 pub(super) const GUARD: &str = "--internal-guard";
 /// Argument of the process that gives the terminal to its parent.
 pub(super) const HAND_BACK: &str = "--internal-hand-back";
 
-/// Does the work of a [`Job`](super::Job)'s helper process if this is one, and returns its exit code.
-pub fn maybe_run_helper() -> Option<ExitCode> {
-    let role = std::env::args_os().nth(1).filter(|role| role == GUARD || role == HAND_BACK)?;
-    let parent_group = getppid().and_then(group_of);
-    if role == GUARD {
-        return Some(guard(parent_group).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS));
+/// Does the work of the helper with this role, if it is one of a job.
+pub(crate) fn maybe_help(role: &OsStr) -> Option<io::Result<()>> {
+    let parent_group = || getppid().and_then(group_of);
+    if role == HAND_BACK {
+        give_terminal(parent_group());
+        return Some(Ok(()));
     }
-    give_terminal(parent_group);
-    Some(ExitCode::SUCCESS)
-}
-
-pub(super) fn command(role: &str) -> io::Result<Command> {
-    // The link still works after an upgrade has replaced the binary.
-    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    let mut command = Command::new(program);
-    // With another name, the guard survives a kill by the name of its parent.
-    command.arg0("job-helper").arg(role).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    Ok(command)
+    (role == GUARD).then(|| guard(parent_group()))
 }
 
 fn guard(parent_group: Option<Pid>) -> io::Result<()> {
     // The guard receives all signals that are meant for the job.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let _context = runtime.enter();
-    subscribe(&STOP_REQUESTS)?;
-    subscribe(&RELAYED)?;
-    writeln!(io::stdout())?;
+    report_ready()?;
 
     // The parent sends the id of the command, and keeps the pipe open.
     let mut members = Members::of(getpid());

@@ -59,7 +59,8 @@ impl Terminal {
 /// Lets a process in the foreground group hand the terminal back. To take it from the background, this
 /// process would have to ignore `SIGTTOU`, which needs unsafe code.
 fn hand_back(foreground: Pid) -> io::Result<()> {
-    let mut helper = helper::command(helper::HAND_BACK)?.process_group(foreground.as_raw_pid()).spawn()?;
+    let mut helper =
+        crate::helper::command(helper::HAND_BACK)?.process_group(foreground.as_raw_pid()).spawn()?;
     // Ctrl-Z may stop the helper.
     let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     waitid(WaitId::Pid(Pid::from_child(&helper)), options)?;

@@ -10,9 +10,8 @@ use super::format::{another_version, read_keyspaces};
 use super::new_cluster::Founders;
 use super::restore::{SnapshotInfo, restore_snapshot};
 use bytes::Bytes;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::ops::ControlFlow;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use synod_consul::Content;
 use synod_etcd::prefix_end;
@@ -20,18 +19,18 @@ use synod_keyspaces::KeyspaceId;
 use synod_protocols::NodeId;
 use synod_protocols::weak::Kind;
 use synod_protocols::weak::object::Value;
+use synod_replica::WallTime;
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_service::Machine;
 use synod_service::undo::Item;
-use tempfile::TempDir;
 
 /// Number of keys that are read at a time. It bounds the memory for large values.
 const PAGE_KEYS: usize = 32;
 
 type Visit<'a> = &'a mut dyn FnMut(Item) -> ControlFlow<()>;
 
-/// The data of a snapshot. Dropping it removes its temporary directory.
+/// The data of a snapshot.
 ///
 /// Its methods visit items in ascending order, and fail if the temporary state cannot be read.
 pub struct SnapshotContents {
@@ -39,25 +38,19 @@ pub struct SnapshotContents {
     pub info: SnapshotInfo,
     file: PathBuf,
     machine: Machine,
-    _directory: TempDir,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "the type describes them")]
 impl SnapshotContents {
-    /// Restores a snapshot into the system's temporary directory. Fails as [`restore_snapshot`] does.
-    pub fn open(file: &Path) -> Result<SnapshotContents, Error> {
-        let mut builder = tempfile::Builder::new();
-        let directory = builder.prefix("synod-undo-").permissions(Permissions::from_mode(0o700)).tempdir();
-        let directory = directory.map_err(|error| Error::Directory {
-            path: std::env::temp_dir(),
-            why: format!("the backup cannot be unpacked ({error}): set TMPDIR to a writable directory"),
-        })?;
-        let data = directory.path().join("data");
+    /// Restores a snapshot into an empty directory, which the caller removes. Fails as [`restore_snapshot`]
+    /// does.
+    pub fn open(file: &Path, directory: &Path) -> Result<SnapshotContents, Error> {
+        let data = directory.join("data");
         let member =
             MemberAddress { name: "n1".to_owned(), peers: "127.0.0.1:2380".to_owned(), clients: None };
         let info = restore_snapshot(file, &data, Founders::One(&member), None, None)?.snapshot;
         let machine = open_state(&data.join("state")).map_err(|why| Error::Directory { path: data, why })?;
-        Ok(SnapshotContents { info, file: file.to_owned(), machine, _directory: directory })
+        Ok(SnapshotContents { info, file: file.to_owned(), machine })
     }
 
     /// Visits etcd's keys with a prefix.
@@ -65,7 +58,14 @@ impl SnapshotContents {
         self.visit_pages(visit, |after| {
             let key = [after, &[0]].concat().max(prefix.to_vec());
             let pairs = self.machine.store().first_pairs(&key, &prefix_end(prefix), PAGE_KEYS)?.into_iter();
-            Ok(pairs.map(|pair| Item::Etcd { key: pair.key, value: pair.value, lease: pair.lease }).collect())
+            Ok(pairs
+                .map(|pair| Item::Etcd {
+                    key: pair.key,
+                    value: pair.value,
+                    lease: pair.lease,
+                    revision: None,
+                })
+                .collect())
         })
     }
 
@@ -84,7 +84,9 @@ impl SnapshotContents {
     /// Visits a subtree of ZooKeeper's nodes, after its ancestors.
     pub fn zookeeper(&self, root: &str, visit: Visit<'_>) -> Result<(), Error> {
         let tree = &self.machine.models().zookeeper;
-        let visited = tree.visit_saved(root, &mut |node| visit(Item::ZooKeeper { node: Box::new(node) }));
+        let visited = tree.visit_saved(root, WallTime(self.info.taken_ms), &mut |node| {
+            visit(Item::ZooKeeper { node: Box::new(node) })
+        });
         visited.map_err(|error| self.failed(format!("cannot be read: {error}")))
     }
 
