@@ -1,5 +1,6 @@
 //! Requests of `synod undo`, below `/v1/undo`.
 
+use crate::Text;
 use serde::{Deserialize, Serialize};
 
 /// The earlier states that a cluster still has. Times are in milliseconds since 1970.
@@ -40,6 +41,28 @@ pub struct UndoComparison {
 pub struct UndoCompared {
     /// The result for each item in this release's binary format, as base64.
     pub found: String,
+}
+
+/// Request to find the keys of a linearizable or sequential keyspace that were created after a version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct UndoCreations {
+    /// Name of the keyspace.
+    pub keyspace: String,
+    /// The version.
+    pub since: String,
+    /// The keys to look for, at most 512.
+    pub keys: Vec<Text>,
+}
+
+/// The keys that were created.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct UndoCreated {
+    /// For each key of the request, true if it was created after the version.
+    pub created: Vec<bool>,
 }
 
 /// Request to write saved keys or nodes.

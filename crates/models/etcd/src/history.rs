@@ -145,6 +145,22 @@ impl<M: OrderedMap> Store<M> {
         Ok(HistoryPart { read, events: batch.events, through, is_next_large })
     }
 
+    /// Returns the revision at which a deleted key was last created, unless its deletion is compacted.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn last_creation(&self, key: &Bytes) -> Result<Option<i64>, Error<M::Error>> {
+        let (from, to) = Span::One(key).in_versions();
+        let mut deleted = None;
+        self.scan_with_removed(&from, &to, &mut |entry, _| {
+            deleted = Some(split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?.1.main);
+            Ok(ControlFlow::Break(()))
+        })?;
+        // Members sweep compacted versions at different times, so only the later ones may decide anything.
+        let previous = deleted.map(|revision| self.previous(key, revision)).transpose()?;
+        Ok(previous.flatten().map(|pair| pair.create_revision))
+    }
+
     /// Returns a key as it was before a revision, unless that is compacted.
     pub(crate) fn previous(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error<M::Error>> {
         let before = revision - 1;

@@ -5,7 +5,7 @@
 //! and writes nothing twice.
 
 use super::target::{PAUSE, Target, Visit};
-use crate::common::api::{Error, ErrorCode, Request, segment};
+use crate::common::api::{self, Error, ErrorCode, Request, segment};
 use crate::common::failure::{Done, Failure};
 use bytes::Bytes;
 use http::Method;
@@ -13,6 +13,7 @@ use std::ops::{ControlFlow, Range};
 use std::time::Instant;
 use synod_api::Text;
 use synod_api::keyspaces::{Batch, Condition, KeyPage, Write, Written};
+use synod_api::undo::{UndoCreated, UndoCreations};
 use synod_protocols::Wire;
 use synod_server::undo::{Found, Item};
 
@@ -25,11 +26,19 @@ const CONDITION_BYTES_MAX: usize = 4 << 10;
 /// The value that a comparison has found, or else its version.
 type Stamp = Result<Bytes, String>;
 
-/// Visits the keys as they were just before a time.
-pub fn visit_before(target: &Target, name: &str, before_ms: u64, visit: Visit<'_>) -> Done {
+/// Returns the current version.
+pub fn version(target: &Target, name: &str) -> Result<Option<u64>, Error> {
+    Ok(list(target, name, "limit=1")?.version.and_then(|version| version.parse().ok()))
+}
+
+/// Returns the last version before a time.
+pub fn version_before(target: &Target, name: &str, before_ms: u64) -> Result<u64, Error> {
     // A version is the time of its change in microseconds, and a read cannot name one after the last change.
-    let now = list(target, name, "limit=1")?.version.and_then(|version| version.parse().ok());
-    let version = (before_ms * 1_000 - 1).min(now.unwrap_or(u64::MAX));
+    Ok((before_ms * 1_000 - 1).min(version(target, name)?.unwrap_or(u64::MAX)))
+}
+
+/// Visits the keys as they were at a version.
+pub fn visit_version(target: &Target, name: &str, version: u64, visit: Visit<'_>) -> Done {
     let visited = visit_pages(target, name, &format!("at={version}"), &mut |item, _| visit(item));
     visited.map_err(|error| match error.code() {
         Some(ErrorCode::TooOld) => {
@@ -72,8 +81,26 @@ pub fn compare(target: &Target, name: &str, items: &[Item]) -> Result<Vec<Found>
     Ok(found)
 }
 
-/// Writes the changes of the step with this id. Returns the number of written keys.
-pub fn write(target: &Target, name: &str, step: &str, changes: &[(Item, Found)]) -> Result<u64, Error> {
+/// Marks the missing items that clients have created again after the version at which they were saved.
+pub fn mark_deleted_again(target: &Target, name: &str, saved: u64, compared: &mut [(Item, Found)]) -> Done {
+    let missing = Vec::from_iter(compared.iter_mut().filter(|(_, found)| *found == Found::Missing));
+    let keys = missing.iter().map(|(item, _)| Text::from(item.key().to_vec())).collect();
+    let body = UndoCreations { keyspace: name.to_owned(), since: saved.to_string(), keys };
+    let UndoCreated { created } = target.call(&api::request(Method::POST, "/v1/undo/creations", &body))?;
+    for ((_, found), _) in missing.into_iter().zip(created).filter(|(_, was_created)| *was_created) {
+        *found = Found::DeletedAgain;
+    }
+    Ok(())
+}
+
+/// Writes the changes of the step with this id. `compared` is the version before their comparison. Returns
+/// the number of written keys.
+pub fn write(
+    target: &Target,
+    name: &str,
+    (step, compared): (&str, Option<u64>),
+    changes: &[(Item, Found)],
+) -> Result<u64, Error> {
     let writes = Vec::from_iter(changes.iter().filter_map(conditional_write));
     let starts = (0..writes.len()).step_by(BATCH_WRITES).rev();
     let mut batches: Vec<Range<usize>> =
@@ -81,7 +108,7 @@ pub fn write(target: &Target, name: &str, step: &str, changes: &[(Item, Found)])
     let mut written = 0;
     while let Some(batch) = batches.pop() {
         let id = format!("{step}-{}-{}", batch.start, batch.end);
-        let Err(error) = write_batch(target, name, &id, writes[batch.clone()].to_vec()) else {
+        let Err(error) = write_if_unchanged(target, name, (&id, compared), &writes[batch.clone()]) else {
             written += batch.len() as u64;
             continue;
         };
@@ -107,6 +134,28 @@ fn conditional_write((item, found): &(Item, Found)) -> Option<Write> {
         Ok(value) => Write { condition: Some(Condition { value: Some(Text(value)) }), ..write },
         Err(version) => Write { unchanged_since: Some(version), ..write },
     })
+}
+
+/// Writes a batch. A missing key must also be unchanged since the comparison, for as long as the history can
+/// tell, because a client may have written and deleted it since.
+fn write_if_unchanged(
+    target: &Target,
+    name: &str,
+    (id, compared): (&str, Option<u64>),
+    writes: &[Write],
+) -> Result<Written, Error> {
+    let unchanged = |write: &Write| match (&write.condition, compared) {
+        (Some(Condition { value: None }), Some(version)) => {
+            Write { unchanged_since: Some(version.to_string()), ..write.clone() }
+        }
+        _ => write.clone(),
+    };
+    match write_batch(target, name, id, writes.iter().map(unchanged).collect()) {
+        Err(error) if error.code() == Some(ErrorCode::TooOld) => {
+            write_batch(target, name, &format!("{id}-late"), writes.to_vec())
+        }
+        result => result,
+    }
 }
 
 /// Repeats a batch while transactions lock its keys. That is an outcome too, so each attempt has its own key.

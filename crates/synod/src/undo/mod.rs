@@ -75,7 +75,7 @@ pub struct Undo {
     /// Use the keys of Consul's clients instead of a keyspace
     #[arg(long)]
     pub consul: bool,
-    /// Also replace keys that have another value now. This loses those later writes
+    /// Also replace keys that have another value now, or were deleted again. This loses those later writes
     #[arg(long)]
     pub overwrite: bool,
     /// List all differences, and change nothing
@@ -128,7 +128,8 @@ fn plan_from_backup(
     }
     let progress = Progress::spinner();
     progress.set_message("unpacking the backup");
-    let contents = SnapshotContents::open(file).map_err(snapshot::failure)?;
+    let directory = snapshot::private_directory()?;
+    let contents = SnapshotContents::open(file, directory.path()).map_err(snapshot::failure)?;
     drop(progress);
 
     let info = &contents.info;
@@ -173,12 +174,13 @@ fn plan_from_history(
     }
 
     let mut planner = Planner::new(options, target, format!("the cluster just before {before}"), before_ms)?;
-    let visit = &mut |item| planner.visit(item);
     let revision = reach.revision.as_deref().and_then(|revision| revision.parse().ok());
     match (&target.place, revision) {
-        (Place::Etcd, Some(revision)) => target.visit_revision(revision, visit)?,
+        (Place::Etcd, Some(revision)) => target.visit_revision(revision, &mut |item| planner.visit(item))?,
         (Place::Keyspace(name), _) if before_ms >= reach.keyspaces_ms => {
-            keyspace::visit_before(target, name, before_ms, visit)?;
+            let version = keyspace::version_before(target, name, before_ms)?;
+            planner.source_version = Some(version);
+            keyspace::visit_version(target, name, version, &mut |item| planner.visit(item))?;
         }
         _ => {
             let advice = "Use a backup with --from FILE.";
@@ -241,6 +243,7 @@ fn show(options: &Undo, plan: &Plan) {
     let lines = [
         (counts.overwrite, "To overwrite"),
         (counts.keep, "Kept, because they have another value now (see --overwrite)"),
+        (counts.deleted_again, "Left out, because they were created and deleted again (see --overwrite)"),
         (counts.unchanged, "Unchanged"),
         (counts.ended, "Left out, because their lease, session or TTL has ended"),
         (counts.queued, "Left out, because they are places in the queue of a lock"),

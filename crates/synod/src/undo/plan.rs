@@ -42,6 +42,8 @@ pub struct Summary {
     pub run: u64,
     /// The cluster's time before the first comparison, in milliseconds since 1970.
     pub compared_ms: u64,
+    /// The version at that time, for a keyspace on the log.
+    pub compared_version: Option<u64>,
     pub counts: Counts,
 }
 
@@ -52,6 +54,7 @@ pub struct Counts {
     pub create: u64,
     pub overwrite: u64,
     pub keep: u64,
+    pub deleted_again: u64,
     pub unchanged: u64,
     pub ended: u64,
     pub queued: u64,

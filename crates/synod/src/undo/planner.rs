@@ -1,8 +1,8 @@
 //! The first pass: compares the items of a source with the cluster, one step at a time.
 
-use super::Undo;
 use super::plan::{Counts, Plan, Summary};
-use super::target::Target;
+use super::target::{Place, Target};
+use super::{Undo, keyspace};
 use crate::common::api::print_json;
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::{Progress, suspend};
@@ -26,6 +26,8 @@ pub struct Planner<'a> {
     plan: Plan,
     /// Age of the source, in milliseconds.
     age_ms: u64,
+    /// Version of the source, if that is the history of a keyspace.
+    pub source_version: Option<u64>,
     /// Items that are not compared yet, and their size.
     items: Vec<Item>,
     bytes: usize,
@@ -43,12 +45,23 @@ impl<'a> Planner<'a> {
         source_ms: u64,
     ) -> Result<Self, Failure> {
         let compared_ms = target.history(None)?.now_ms;
+        let compared_version = match &target.place {
+            Place::Keyspace(name) => keyspace::version(target, name)?,
+            _ => None,
+        };
         let run = RandomState::new().hash_one(());
         Ok(Planner {
             options,
             target,
-            plan: Plan::new(Summary { source, run, compared_ms, counts: Counts::default() })?,
+            plan: Plan::new(Summary {
+                source,
+                run,
+                compared_ms,
+                compared_version,
+                counts: Counts::default(),
+            })?,
             age_ms: compared_ms.saturating_sub(source_ms),
+            source_version: None,
             items: Vec::new(),
             bytes: 0,
             compared: 0,
@@ -90,6 +103,9 @@ impl<'a> Planner<'a> {
         self.compared += items.len() as u64;
         let found = self.target.compare(&items)?;
         let mut changes = Vec::from_iter(items.into_iter().zip(found));
+        if let (Place::Keyspace(name), Some(version)) = (&self.target.place, self.source_version) {
+            keyspace::mark_deleted_again(self.target, name, version, &mut changes)?;
+        }
         changes.retain(|(item, found)| self.count(item, found));
         self.progress.set_message(format!("{} keys compared", self.compared));
         self.plan.add_step(&changes)
@@ -104,6 +120,8 @@ impl<'a> Planner<'a> {
             _ if is_ancestor => return false,
             Found::Different { .. } if self.options.overwrite => (&mut counts.overwrite, "overwrite", true),
             Found::Different { .. } => (&mut counts.keep, "keep", false),
+            Found::DeletedAgain if self.options.overwrite => (&mut counts.create, "create", true),
+            Found::DeletedAgain => (&mut counts.deleted_again, "leave out", false),
             Found::Ended => (&mut counts.ended, "leave out", false),
             Found::Queued => (&mut counts.queued, "leave out", false),
             Found::Same => {

@@ -110,8 +110,12 @@ impl Target {
                 page => page?,
             };
             request.key = kvs.last().map(|last| [&last.key[..], &[0]].concat().into()).unwrap_or_default();
-            let mut items =
-                kvs.into_iter().map(|it| Item::Etcd { key: it.key, value: it.value, lease: it.lease });
+            let mut items = kvs.into_iter().map(|it| Item::Etcd {
+                key: it.key,
+                value: it.value,
+                lease: it.lease,
+                revision: Some(revision),
+            });
             if items.try_for_each(&mut *visit).is_break() || !more {
                 return Ok(());
             }
@@ -160,9 +164,14 @@ impl Target {
 
     /// Executes a step of a plan. Returns the number of written items.
     pub fn write(&self, summary: &Summary, number: u64, changes: &[(Item, Found)]) -> Result<u64, Failure> {
-        let Summary { run, compared_ms, .. } = *summary;
+        let Summary { run, compared_ms, compared_version, .. } = *summary;
         if let Place::Keyspace(name) = &self.place {
-            return Ok(keyspace::write(self, name, &format!("undo-{run}-{number}"), changes)?);
+            return Ok(keyspace::write(
+                self,
+                name,
+                (&format!("undo-{run}-{number}"), compared_version),
+                changes,
+            )?);
         }
         let changes = STANDARD.encode(changes.to_vec().to_bytes());
         let step = UndoStep { keyspace: self.weak_keyspace(), run, number, compared_ms, changes };

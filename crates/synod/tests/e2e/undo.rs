@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 use http::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use synod::common::api::local_client;
 use synod::common::runtime::block_on;
 use synod::common::zookeeper::{Reply, Session};
+use synod_launcher::{Process, Signal};
 use synod_zookeeper::protocol::{Create, Request, Response};
 
 const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
@@ -87,6 +88,67 @@ fn deleting_many_keys_and_undoing_that_ask_on_a_terminal() {
         api.put(&demo, &Keys::from([(key(7), "wrong".to_owned())]));
         assert!(answer("y", &[&undo[..], &["--overwrite"]].concat()).contains("Brought back: 1\r"));
         assert_eq!(api.read(&demo, "app/").as_ref(), Some(&keys));
+    }
+}
+
+#[test]
+fn later_deletions_stay_unless_the_operator_overwrites_them() {
+    synod_testkit::require("python3");
+    let demo = Demo::with_options("undo-deleted-again", &["--nodes", "1"]);
+    let keys = Keys::from_iter((0..4).map(|number| (key(number), "old".to_owned())));
+    for (api, option) in [(Api::Etcd, "--etcd"), (Api::Keyspace("default"), "--keyspace=default")] {
+        api.put(&demo, &keys);
+        let before = now();
+        api.delete(&demo, "app/");
+        let recreate = |number| {
+            api.put(&demo, &Keys::from([(key(number), "later".to_owned())]));
+            api.delete(&demo, &key(number));
+        };
+        recreate(1);
+
+        // The second key is created and deleted while the command waits for its confirmation.
+        let undo = ["undo", "app/", option, "--before", &before];
+        let mut command = Command::new("python3");
+        command.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])", SYNOD]).args(undo);
+        command.env("SYNOD_ENDPOINTS", &demo.endpoints).env("XDG_STATE_HOME", demo.state_folder());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("python3 runs");
+        let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("deleted again (see --overwrite): 1")));
+        recreate(2);
+        writeln!(child.stdin.as_mut().expect("a pipe"), "y").expect("it reads");
+        assert!(lines.any(|line| line.contains("Brought back: 2")));
+        child.wait().expect("it ends");
+        assert_eq!(Vec::from_iter(api.read(&demo, "app/").expect("keys").into_keys()), [key(0), key(3)]);
+
+        demo.surely(&[&undo[..], &["--overwrite", "--yes"]].concat());
+        assert_eq!(api.read(&demo, "app/").as_ref(), Some(&keys));
+    }
+}
+
+#[test]
+fn a_killed_command_leaves_no_copy_of_a_backup() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let has_files = || temporary.path().read_dir().expect("it exists").count() > 0;
+    let has_copy = || {
+        let mut directories = temporary.path().read_dir().expect("it exists").flatten();
+        directories.any(|directory| directory.path().join("stream.snapshot").exists())
+    };
+    let wait_until = |is_met: &dyn Fn() -> bool| {
+        let began = Instant::now();
+        while !is_met() {
+            assert!(began.elapsed() < TIMEOUT);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    for signal in [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL] {
+        let mut command = Command::new(SYNOD);
+        command.args(["snapshot", "status", "-"]).env("TMPDIR", temporary.path());
+        let process = Process::start_group(&mut command, None).expect("synod runs");
+        wait_until(&has_copy);
+        process.signal(signal).expect("it waits for its input");
+        // This kills it, in case the tests have inherited an ignored signal.
+        drop(process);
+        wait_until(&|| !has_files());
     }
 }
 

@@ -40,8 +40,8 @@ type StepId = (u64, u64);
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the fields are those of the data models")]
 pub enum Item {
-    /// A key of etcd's clients. The lease 0 stands for none.
-    Etcd { key: Bytes, value: Bytes, lease: i64 },
+    /// A key of etcd's clients. The lease 0 stands for none. If it is from the history, it has that revision.
+    Etcd { key: Bytes, value: Bytes, lease: i64, revision: Option<i64> },
     /// A key of Consul's clients, with the session that had locked it.
     Consul { key: Bytes, content: Content, session: Option<SessionId> },
     /// A node of ZooKeeper's tree.
@@ -66,6 +66,9 @@ pub enum Found {
     Ended,
     /// The item is left out, because it is a place in the queue of a lock. Its client may have left that.
     Queued,
+    /// The key does not exist, but the history shows that a client has created it again in between. So its
+    /// last deletion is a later write.
+    DeletedAgain,
 }
 
 /// A log entry that writes items.
@@ -80,12 +83,12 @@ pub(crate) struct Step {
 }
 
 wire_format!(enum Item {
-    1 => Etcd { key, value, lease },
+    1 => Etcd { key, value, lease, revision },
     2 => Consul { key, content, session },
     3 => ZooKeeper { node },
     4 => Keyspace { key, value, ttl_ms },
 });
-wire_format!(enum Found { 1 => Missing, 2 => Same, 3 => Different { stamp }, 4 => Ended, 5 => Queued });
+wire_format!(enum Found { 1 => Missing, 2 => Same, 3 => Different { stamp }, 4 => Ended, 5 => Queued, 6 => DeletedAgain });
 wire_format!(struct Step { id, users_revision, consul_limits, zookeeper_limits, changes });
 
 /// The last step of each recent run.
@@ -113,7 +116,7 @@ impl Step {
 /// Compares an item with the applied state. Keys of keyspaces count as ended, so that no step writes them.
 pub(crate) fn compare(models: &Models, item: &Item, now: WallTime) -> Result<Found, ModelError> {
     let (current, has_ended, is_queued) = match item {
-        Item::Etcd { key, value, lease } => {
+        Item::Etcd { key, value, lease, .. } => {
             let range = settle(models.store.range(&RangeRequest { key: key.clone(), ..Default::default() }))?;
             let pair = range.ok().and_then(|mut range| range.kvs.pop());
             (
@@ -139,8 +142,15 @@ pub(crate) fn compare(models: &Models, item: &Item, now: WallTime) -> Result<Fou
         _ if has_ended => Found::Ended,
         _ if is_queued => Found::Queued,
         Some((false, stamp)) => Found::Different { stamp },
+        None if was_recreated(models, item)? => Found::DeletedAgain,
         None => Found::Missing,
     })
+}
+
+/// True if a missing key from the history was created after the saved state.
+fn was_recreated(models: &Models, item: &Item) -> Result<bool, ModelError> {
+    let Item::Etcd { key, revision: Some(saved), .. } = item else { return Ok(false) };
+    Ok(matches!(settle(models.store.last_creation(key))?, Ok(Some(created)) if created > *saved))
 }
 
 /// Applies an encoded step. Returns the number of written items, or `None` if the users have changed since
@@ -160,7 +170,7 @@ pub(crate) fn apply(models: &mut Models, context: &Context, entry: Bytes) -> Res
 
     let mut written = 0;
     for (item, expected) in &step.changes {
-        let is_change = matches!(expected, Found::Missing | Found::Different { .. });
+        let is_change = matches!(expected, Found::Missing | Found::Different { .. } | Found::DeletedAgain);
         if is_change && compare(models, item, context.time)? == *expected {
             written += u64::from(write(models, context, &step, item.clone())?);
         }
@@ -175,7 +185,7 @@ pub(crate) fn apply(models: &mut Models, context: &Context, entry: Bytes) -> Res
 /// Writes an item. Returns false if its data model refuses that.
 fn write(models: &mut Models, context: &Context, step: &Step, item: Item) -> Result<bool, ModelError> {
     match item {
-        Item::Etcd { key, value, lease } => {
+        Item::Etcd { key, value, lease, .. } => {
             let put = synod_etcd::Command::Put(PutRequest { key, value, lease, ..PutRequest::default() });
             Ok(models.store.apply_nested(context, &put)?.is_ok())
         }

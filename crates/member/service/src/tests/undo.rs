@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, request_op};
 use synod_protocols::Wire;
+use synod_replica::WallTime;
 use synod_zookeeper::protocol::{Acl, Create, CreateForm, Id, Request, Response};
 
 type Plan = Vec<(Item, Found)>;
@@ -34,7 +35,7 @@ fn results(plan: &Plan) -> Vec<Found> {
 }
 
 fn old(key: &str, lease: i64) -> Item {
-    Item::Etcd { key: key.to_owned().into(), value: "old".into(), lease }
+    Item::Etcd { key: key.to_owned().into(), value: "old".into(), lease, revision: None }
 }
 
 fn deletion(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
@@ -72,6 +73,33 @@ fn a_repeated_step_does_not_undo_a_later_deletion_even_at_a_new_leader() {
     client.transfer_leadership();
     assert_eq!(step(&client, 0, &plan), 1);
     assert_eq!(client.get("job"), Ok(None));
+}
+
+#[test]
+fn a_key_that_was_created_and_deleted_again_stays_deleted_even_after_the_comparison() {
+    let client = Client::of(Host::new(3));
+    let keys = ["after", "before", "lost", "updated"];
+    keys.iter().for_each(|key| client.put(key, "old").expect("written"));
+    let revision = Some(1 + keys.len() as i64);
+    client.put("updated", "new").expect("written");
+    client.send("KV/DeleteRange", &deletion("a", "z")).expect("deleted");
+    let recreate = |key| {
+        client.put(key, "later").expect("written");
+        client.send("KV/DeleteRange", &deletion(key, "")).expect("deleted");
+    };
+
+    recreate("before");
+    let plan = plan(
+        &client,
+        keys.map(|key| Item::Etcd { key: key.into(), value: "old".into(), lease: 0, revision }).to_vec(),
+    );
+    assert_eq!(results(&plan), [Found::Missing, Found::DeletedAgain, Found::Missing, Found::Missing]);
+    recreate("after");
+    assert_eq!(
+        step(&client, 0, &plan.into_iter().filter(|(_, found)| *found == Found::Missing).collect()),
+        2
+    );
+    assert_eq!(keys.map(|key| client.get(key).expect("read").is_some()), [false, false, true, true]);
 }
 
 #[test]
@@ -139,7 +167,16 @@ fn zookeepers_nodes_return_with_their_ancestors_acls_kinds_and_counters() {
         items.push(Item::ZooKeeper { node: Box::new(node) });
         ControlFlow::Continue(())
     };
-    client.host().cluster.models(0).zookeeper.visit_saved("/top/app", &mut save).expect("readable");
+    client
+        .host()
+        .cluster
+        .models(0)
+        .zookeeper
+        .visit_saved("/top/app", WallTime(0), &mut save)
+        .expect("readable");
+    let later = owner.call(create("/top/app/job-", Create::SEQUENTIAL));
+    let Some(Ok(Response::Created(later, _))) = later else { panic!("{later:?}") };
+    owner.succeed(delete(&later));
     items.iter().rev().for_each(|item| owner.succeed(delete(str::from_utf8(item.key()).expect("a path"))));
     ending.call(Request::Close);
     client.pass(Duration::from_secs(2));
@@ -156,13 +193,12 @@ fn zookeepers_nodes_return_with_their_ancestors_acls_kinds_and_counters() {
 
     let node = |path| client.host().cluster.models(0).zookeeper.node(path).expect("readable");
     let job = node("/top/app/job-0000000003").expect("it is back");
-    assert_eq!((job.acl, job.stat.version), (acl, 1));
-    let next = "/top/app/job-0000000006";
-    assert_eq!(
-        owner.call(create("/top/app/job-", Create::SEQUENTIAL)),
-        Some(Ok(Response::Created(next.into(), None)))
-    );
-    owner.succeed(Request::Multi(vec![delete(&job.path), delete(next)]));
+    assert_eq!(job.acl, acl);
+    assert!(job.stat.version > 1_000_000, "it may have had later versions");
+    let next = owner.call(create("/top/app/job-", Create::SEQUENTIAL));
+    let Some(Ok(Response::Created(next, _))) = next else { panic!("{next:?}") };
+    assert!(next > later, "{next} follows {later}");
+    owner.succeed(Request::Multi(vec![delete(&job.path), delete(&next)]));
     owner.call(Request::Close);
     client.pass(synod_zookeeper::CONTAINER_DELAY * 2);
     assert!(node("/top/app").is_none() && node("/top").is_some());

@@ -259,6 +259,32 @@ impl Keyspaces {
         self.first(&entries, &at.next().key(&entries))?.map(|(_, old)| decode(old)).transpose()
     }
 
+    /// True if the undo log has a creation of the key after a version, among its first changes since then.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn was_created_since(
+        &self,
+        space: KeyspaceId,
+        key: &[u8],
+        since: Version,
+    ) -> Result<bool, ModelError> {
+        let entries = undo_entries(space, key);
+        let absent = None::<Item>.to_bytes();
+        let mut was_created = false;
+        let mut examined = 0;
+        self.table.scan_from(&entries, &since.next().key(&entries), &mut |_, old| {
+            was_created = *old == absent;
+            examined += 1;
+            if was_created || examined == EXAMINED_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        Ok(was_created)
+    }
+
     /// Same as [`Keyspaces::replaced_value`] for the keys with a prefix, after `after` and up to `last`. Ends
     /// earlier after `max` keys, or after a page of bytes.
     pub(super) fn replaced_values(

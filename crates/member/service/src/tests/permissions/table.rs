@@ -183,6 +183,11 @@ fn routes() -> Vec<Case> {
         http("POST /v1/zookeeper/export", json!({}), Root),
         http("GET /v1/undo/history", "", User),
         http("POST /v1/undo/compare", json!({}), Root),
+        http(
+            "POST /v1/undo/creations",
+            json!({"keyspace": "bank", "since": "0", "keys": ["a"]}),
+            one(keys("bank", "a", Read)),
+        ),
         http("POST /v1/undo/steps", json!({}), Root),
         http("GET /cluster", "", User),
         http("GET /elections", "", User),

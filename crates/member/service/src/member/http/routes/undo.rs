@@ -4,13 +4,17 @@
 //! comparison instead, so that every later write wins, even one that this member has not seen yet.
 
 use super::keys::weak;
-use super::keyspaces;
 use super::prelude::*;
+use super::{keyspaces, transactions};
+use crate::member::http::permissions::Keys;
 use crate::undo::{self, Found, ITEMS_MAX, Item, Step};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use synod_api::undo::{HistoryReach, UndoCompared, UndoComparison, UndoStep, UndoWritten};
+use synod_api::undo::{
+    HistoryReach, UndoCompared, UndoComparison, UndoCreated, UndoCreations, UndoStep, UndoWritten,
+};
+use synod_auth::PermissionType;
 use synod_keyspaces::Keyspace;
 use synod_keyspaces::weak::WeakError;
 use synod_keyspaces::weak::host::WeakRequest;
@@ -69,6 +73,41 @@ routes!(
                 return cx.yield_now();
             }
             Poll::Ready(Ok(UndoCompared { found: STANDARD.encode(found.to_bytes()) }))
+        }))
+    }
+
+    /// Find the keys of a keyspace that were created after a version
+    ///
+    /// Only for `synod undo` of the same release. It does not know the keys of other groups.
+    #[route(
+        "POST /v1/undo/creations",
+        Access::Read(Scope::Keyspace),
+        without_space,
+        example(r#"{"keyspace":"default","since":"0","keys":[]}"#)
+    )]
+    fn creations(cx: &mut Context<'_, '_>, body: &UndoCreations) -> Handled<UndoCreated> {
+        if body.keys.len() > ITEMS_MAX {
+            return Err(
+                ApiError::malformed(format!("there are too many keys: send at most {ITEMS_MAX}")).into()
+            );
+        }
+        for key in &body.keys {
+            cx.permit_keys(&body.keyspace, Keys::One(&key.0), PermissionType::Read)?;
+        }
+        let space = keyspaces::find(cx, &body.keyspace)?.id;
+        let since = transactions::version(&body.since)?;
+        let keys = body.keys.clone();
+        let mut created = Vec::new();
+        Ok(Wait::new(move |cx| {
+            for key in keys.iter().skip(created.len()).take(TURN_ITEMS_MAX) {
+                created.push(ready!(
+                    cx.read(|cx| cx.state().keyspaces().was_created_since(space, &key.0, since))
+                )?);
+            }
+            if created.len() < keys.len() {
+                return cx.yield_now();
+            }
+            Poll::Ready(Ok(UndoCreated { created: std::mem::take(&mut created) }))
         }))
     }
 
