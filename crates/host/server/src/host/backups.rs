@@ -37,7 +37,7 @@ fn series(member: &Runtime) -> Option<Series> {
 
 async fn save(member: &Runtime, series: Series, time: SystemTime) -> Result<(), String> {
     let (send, mut parts) = mpsc::channel(1);
-    let reserve = services(member).maintenance.disk.measured.space.limit(member.config.disk_reserve);
+    let reserve = crate::host::kernel(member).space.disk.measured.space.limit(member.config.disk_reserve);
     let data_dir = member.config.data_dir.clone();
     let adding =
         in_thread(move || series.add(time, iter::from_fn(|| parts.blocking_recv()), (&data_dir, reserve)));

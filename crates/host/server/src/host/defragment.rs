@@ -3,7 +3,7 @@
 //! The engine reclaims space by itself where the gain is worth the work. This call reclaims the rest too, and
 //! waits for it. The member serves its clients meanwhile.
 
-use super::{Runtime, services};
+use super::Runtime;
 use crate::engine::InFiles;
 use std::fmt::Display;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) async fn run(member: &Runtime) -> Result<(), Refusal> {
 
 /// Returns true once the compacted history is removed, and the removals are on their way to the disk.
 fn flush_removals(member: &Runtime) -> Result<bool, Refusal> {
-    if !services(member).maintenance.disk.can_store() {
+    if !crate::host::kernel(member).space.disk.can_store() {
         return Err(failed("the disk is full. Free some space"));
     }
     let mut state = member.state_mut();

@@ -16,9 +16,9 @@ use synod_runtime::keys::random_number;
 use synod_runtime::os::clock;
 use synod_runtime::runtime::Peers;
 use synod_service::Machine;
-use synod_service::member::health::Timings;
-use synod_service::member::maintenance::Measurement;
+use synod_service::member::Timings;
 use synod_service::member::sharing::Resource;
+use synod_service::member::space::Measurement;
 use synod_service::member::{ConnectionId, Environment, TaskId};
 
 pub(super) struct HostEnvironment<'a> {

@@ -15,10 +15,14 @@ pub(crate) fn health(member: &Runtime) -> Readiness {
 
 /// Returns the reason why the member cannot serve all requests of clients, if there is one.
 pub(crate) fn problem(member: &Runtime) -> Option<String> {
-    if let Some(why) = services(member).groups.suspension(&member.state()) {
+    if let Some(why) = crate::host::kernel(member).standing.suspension(&member.state()) {
         return Some(why.to_string());
     }
-    if let Some(why) = services(member).health.stall().filter(|_| member.readiness() == Readiness::Ready) {
+    if let Some(why) = crate::host::kernel(member)
+        .progress
+        .describe_stall()
+        .filter(|_| member.readiness() == Readiness::Ready)
+    {
         return Some(why);
     }
     let has_lasting_alarm = !member.state().lasting_alarms().is_empty();
@@ -44,7 +48,7 @@ pub(crate) fn disk_bytes(member: &Runtime) -> (u64, u64) {
 /// Returns the size of the state above which writes are refused, given its `size` now. Without a quota, the
 /// disk decides. `None` until the disk has been measured.
 pub(crate) fn quota_bytes(member: &Runtime, size: u64) -> Option<u64> {
-    let space = services(member).maintenance.disk.measured.space;
+    let space = crate::host::kernel(member).space.disk.measured.space;
     match member.config.quota_backend_bytes {
         0 => (space.total > 0)
             .then(|| size + space.free.saturating_sub(space.limit(member.config.disk_reserve))),
@@ -65,5 +69,5 @@ pub(crate) fn stall(member: &Runtime) -> Option<String> {
 
 /// True if the cluster refuses additional data.
 pub(crate) fn is_out_of_space(member: &Runtime) -> bool {
-    services(member).maintenance.space_limit().is_some()
+    crate::host::kernel(member).space.limit().is_some()
 }

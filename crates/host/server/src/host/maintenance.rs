@@ -9,8 +9,9 @@ use synod_replica::disk_space::DiskSpace;
 use synod_runtime::Error;
 use synod_runtime::task::run_blocking;
 use synod_service::Machine;
-use synod_service::member::maintenance::{Effect, Measurement, StorageStatus};
+use synod_service::member::maintenance::{Effect, StorageStatus};
 use synod_service::member::members::is_learner;
+use synod_service::member::space::Measurement;
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);

@@ -26,7 +26,7 @@ mod snapshot;
 
 pub(crate) use completer::{Completer, Sink};
 pub(crate) use consul::ConsulState;
-pub(crate) use runner::{connect, handle, services, start, tell, weak};
+pub(crate) use runner::{connect, handle, kernel, services, start, tell, weak};
 pub(crate) use service::Host;
 pub(crate) use synod_service::Machine;
 

@@ -97,6 +97,11 @@ pub(crate) fn tell(member: &Runtime, input: Input) {
     member.service().runner.tell(input);
 }
 
+/// Returns the state of the member's kernel.
+pub(crate) fn kernel(member: &Runtime) -> Ref<'_, synod_service::member::Kernel> {
+    Ref::map(member.service(), |host| host.member().kernel())
+}
+
 /// Returns the state of the member's services.
 pub(crate) fn services(member: &Runtime) -> Ref<'_, Services> {
     Ref::map(member.service(), |host| host.member().services())

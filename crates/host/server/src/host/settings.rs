@@ -9,7 +9,8 @@ use synod_keyspaces::Retention;
 use synod_keyspaces::weak::host::WeakConfig;
 use synod_runtime::config::{REQUEST_BYTES_MAX_MAX, Settings};
 use synod_service::member;
-use synod_service::member::maintenance::{self, DiskLimits};
+use synod_service::member::maintenance;
+use synod_service::member::space::DiskLimits;
 use synod_service::member::upgrade::AutoFinalize;
 
 pub(super) fn of_member(
@@ -44,6 +45,11 @@ pub(super) fn of_member(
         diagnosis_interval: Some(Duration::from_secs(1)),
         etcd: of_etcd(config),
         zookeeper: config.zookeeper.to_service(config),
+        auto_finalize: Some(if config.finalizes_upgrades {
+            AutoFinalize::Always
+        } else {
+            AutoFinalize::NewCluster
+        }),
         maintenance: of_maintenance(config),
         consul: super::consul::settings(config),
         groups,
@@ -109,11 +115,6 @@ fn of_maintenance(config: &Config) -> maintenance::Config {
             interval: std::time::Duration::from_secs(1),
         }),
         sweeps: true,
-        auto_finalize: Some(if config.finalizes_upgrades {
-            AutoFinalize::Always
-        } else {
-            AutoFinalize::NewCluster
-        }),
         backup_interval: config.backup_dir.is_some().then_some(config.backup_interval),
     }
 }

@@ -1,8 +1,8 @@
 //! The data that a member and its host exchange.
 
 use super::{
-    Completion, EffectTicket, Policy, Rejection, consul, etcd, groups, health, http, maintenance, select,
-    sharing, transactions, zookeeper,
+    Completion, EffectTicket, Policy, Rejection, Timings, consul, etcd, groups, health, http, maintenance,
+    select, sharing, transactions, zookeeper,
 };
 use crate::{Machine, Query, selector};
 use bytes::Bytes;
@@ -44,6 +44,8 @@ pub struct Config {
     pub peer_scheme: &'static str,
     /// Pause between two rounds of the diagnosis. With `None`, there are no rounds.
     pub diagnosis_interval: Option<Duration>,
+    /// Upgrades that are finalized without an operator.
+    pub auto_finalize: Option<super::upgrade::AutoFinalize>,
     /// Settings of etcd's API.
     pub etcd: synod_etcd::service::ServiceConfig,
     /// Settings of ZooKeeper's API.
@@ -76,6 +78,7 @@ impl Config {
             client_scheme: "http",
             peer_scheme: "http",
             diagnosis_interval: None,
+            auto_finalize: None,
             etcd: synod_etcd::service::ServiceConfig::new(cluster, id),
             zookeeper: Default::default(),
             maintenance: Default::default(),
@@ -384,8 +387,8 @@ pub trait Environment {
     fn is_connected(&self, member: NodeId) -> bool;
 
     /// Returns the host's work for the replica. The default suits a host whose work takes no time.
-    fn timings(&self) -> health::Timings {
-        health::Timings::default()
+    fn timings(&self) -> Timings {
+        Timings::default()
     }
 
     /// True if that member also responds. A frozen process keeps its link.
@@ -425,7 +428,7 @@ pub trait Environment {
 
     /// Returns the disk space now, given the last measurement. The member asks before each write while the
     /// disk is nearly full.
-    fn disk_space(&self, _state: &Machine, measured: &maintenance::Measurement) -> DiskSpace {
+    fn disk_space(&self, _state: &Machine, measured: &super::space::Measurement) -> DiskSpace {
         measured.space
     }
 }

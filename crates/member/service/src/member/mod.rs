@@ -4,37 +4,28 @@
 //! [`Member::run`], and executes the [`Outbox`]. It runs the member after new inputs, after each flush of the
 //! replica, and at [`Member::deadline`].
 //!
-//! Inside, all work is done by *tasks*: state machines that are polled when something that they wait for has
-//! happened. A `Call` serves one request of a client, and a `Job` works in the background. Only
-//! `admission.rs` can poll a call, so no request reaches the state without passing its checks.
+//! Inside, it has three layers, which the test `architecture` enforces:
 //!
-//! To add a service, write a module with its calls, and add a variant to [`Request`] and [`Response`].
+//! 1. The [`kernel`] schedules and admits the work, and knows no API.
+//! 2. Each API sees the kernel and its own state: [`etcd`], [`zookeeper`], [`consul`], and Synod's own, which
+//!    consists of [`http`], [`transactions`], [`weak`], [`groups`], [`upgrade`] and `watches`. So does the
+//!    [`maintenance`].
+//! 3. [`health`] and [`activity`] report on both.
+//!
+//! To add an API, write a module with its calls, and add a variant to [`Request`] and [`Response`].
 
 pub mod activity;
-mod admission;
 pub mod consul;
-mod context;
-mod deletions;
+mod dispatch;
 pub mod etcd;
 pub mod groups;
 pub mod health;
 pub mod http;
 mod interface;
-mod limit;
-mod logins;
+pub mod kernel;
 pub mod maintenance;
-pub mod members;
-mod passwords;
-mod policy;
-mod quotas;
-mod reads;
 mod requests;
-pub mod session;
-pub mod sharing;
-mod tasks;
-mod tickets;
 pub mod transactions;
-mod trial;
 pub mod upgrade;
 mod watches;
 pub mod weak;
@@ -44,25 +35,30 @@ pub use interface::{
     Audit, AuditResult, Caller, Config, ConnectionId, Deleted, Effect, Environment, Input, Message, Notice,
     Outbox, Output, Request, Response, TaskId,
 };
-pub use limit::Limit;
-pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
-pub use reads::ReadStep;
-pub use sharing::Client;
+pub use kernel::limit::Limit;
+pub use kernel::policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
+pub use kernel::progress::{Progress, Timings};
+pub use kernel::quotas::{Exhaustion, Unit};
+pub use kernel::reads::ReadStep;
+pub use kernel::sharing::Client;
+pub use kernel::tickets::{Completion, EffectTicket, Selector, select};
+pub use kernel::{Kernel, members, session, sharing, space, standing};
 pub use synod_replica::disk_space::Growth;
-pub use tickets::{Completion, EffectTicket, Selector, select};
 
 use crate::Machine;
-use admission::{Admit, Guarded};
+use admission::Guarded;
 use context::{Conditions, Context};
-use logins::Logins;
-use sharing::{Account, Share};
+use kernel::{
+    Call, Job, admission, context, deletions, logins, progress, quotas, reads, tasks, tickets, trial,
+};
 use std::mem;
 use std::task::Poll;
-use synod_auth::{Auth, AuthError};
+use synod_auth::Auth;
+use synod_etcd::CommandLimits;
 use synod_keyspaces::weak::host::WeakHost;
 use synod_protocols::{Time, log};
 use synod_replica::Replica;
-use tasks::{Priority, Tasks, Work};
+use tasks::{Priority, Tasks};
 use tickets::Ticket;
 
 /// Lowest ticket of a member's requests and effects. A host may use lower ones for its own requests.
@@ -71,6 +67,7 @@ pub const FIRST_TICKET: log::Ticket = log::Ticket(1 << 62);
 /// One incarnation of a member. A crash loses it.
 pub struct Member {
     config: Config,
+    kernel: Kernel,
     services: Services,
     tasks: Tasks,
     conditions: Conditions,
@@ -78,11 +75,9 @@ pub struct Member {
     inputs: Vec<Input>,
 }
 
-/// State that the tasks of a member share. A host reads it for status and metrics.
+/// State of the APIs and of the reports. A host reads it for status and metrics.
 pub struct Services {
-    logins: Logins,
     watches: watches::Watches,
-    deletions: deletions::Deletions,
     /// etcd's API.
     pub etcd: etcd::Etcd,
     /// ZooKeeper's API.
@@ -99,44 +94,10 @@ pub struct Services {
     pub transactions: transactions::Transactions,
     /// Causal and eventual keyspaces.
     pub weak: weak::Weak,
-    /// Progress of this member, and the diagnosis of the cluster.
+    /// The diagnosis of the cluster.
     pub health: health::Health,
     /// Statistics about the requests of all APIs.
     pub activity: activity::Activity,
-}
-
-/// A client's request in progress.
-trait Call {
-    /// Returns the requirements of the request. Each admission asks once.
-    fn policy(&self, cx: &Context<'_>) -> Policy;
-
-    /// Checks the permissions that depend on the request's content, in addition to [`Policy::route`].
-    fn permit(&self, _users: &Auth, _user: Option<&str>) -> Result<(), AuthError> {
-        Ok(())
-    }
-
-    /// Continues the admitted request, and returns its last response. A poll may be spurious.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>>;
-
-    /// Learns that the call ends with a rejection, for counters and logs.
-    fn on_rejected(&mut self, _cx: &mut Context<'_>, _rejection: &Rejection) {}
-
-    /// Cleans up after the response, a rejection or a cancellation, even if the request was never admitted.
-    /// It is polled until it is ready, and the state may be in quarantine.
-    fn close(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
-        Poll::Ready(())
-    }
-}
-
-/// Background work, which has no client.
-trait Job {
-    /// Continues the work. A poll may be spurious.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()>;
-
-    /// True if the job checks [`Context::is_trusted`] itself. Other jobs pause during a quarantine.
-    fn runs_in_quarantine(&self) -> bool {
-        false
-    }
 }
 
 impl Member {
@@ -144,25 +105,33 @@ impl Member {
     pub fn new(config: Config) -> Member {
         let mut tasks = Tasks::new(config.sharing, config.request_timeout);
         let services = Services {
-            logins: Logins::new(config.sharing.hashes_max),
             watches: watches::Watches::default(),
-            etcd: etcd::Etcd::new(&config),
+            etcd: etcd::Etcd::new(&config, weak::find_keepers),
             zookeeper: zookeeper::ZooKeeper::start(&config, &mut tasks),
             maintenance: maintenance::Maintenance::start(&config.maintenance, &mut tasks),
             // Each service spawns its jobs here.
             consul: consul::Consul::start(&config, &mut tasks),
-            groups: groups::Groups::start(&mut tasks),
+            groups: groups::Groups::start(health::Health::encode_unknown(), &mut tasks),
             http: http::Http::default(),
             transactions: transactions::Transactions::start(&mut tasks),
             weak: weak::Weak::new(&config),
             health: health::Health::start(&config, &mut tasks),
             activity: activity::Activity::default(),
-            deletions: deletions::Deletions::start(&mut tasks),
         };
-        tasks.spawn(passwords::Expiry::default());
+        let groups::Config { is_further_group, call_timeout, .. } = config.groups;
+        let kernel = Kernel {
+            space: space::Space::new(config.maintenance.disk),
+            standing: standing::Standing::new(is_further_group, call_timeout, groups::copy_users),
+            progress: Progress::new(config.request_timeout, config.election_timeout),
+            logins: logins::Logins::new(config.sharing.hashes_max),
+            deletions: deletions::Deletions::start(&mut tasks),
+            // A lower limit is meant for transactions, and must not refuse what other requests need.
+            trial_keys: config.etcd.command_limits.txn_cost_max.max(CommandLimits::default().txn_cost_max),
+        };
+        tasks.spawn(etcd::passwords::Expiry::default());
         members::publish(&config, &mut tasks);
         upgrade::start(&config, &mut tasks);
-        Member { config, services, tasks, conditions: Conditions::default(), inputs: Vec::new() }
+        Member { config, kernel, services, tasks, conditions: Conditions::default(), inputs: Vec::new() }
     }
 
     /// Takes an input, which takes effect in the next run. Inputs for a task that has ended are ignored.
@@ -173,11 +142,11 @@ impl Member {
     fn on_input(&mut self, now: Time, input: Input, users: &Auth) {
         match input {
             Input::Call { id, caller, request } => {
-                let share = Share::of(&request);
-                let account = Account::of(&request, &caller, &self.config, users);
+                let share = dispatch::share_of(&request);
+                let account = dispatch::account_of(&request, share, &caller, &self.config, users);
                 let trace = activity::Trace::new(&request);
-                let call = self.call_for(request);
-                self.tasks.insert_call(id, caller, share, account, Guarded::new(call, trace));
+                let call = Guarded::new(dispatch::call_for(request, &self.config, &mut self.services));
+                self.tasks.insert_call(id, caller, share, account, activity::Traced { call, trace });
             }
             Input::Message(id, message) => {
                 self.tasks.deliver(id, Priority::Normal, |task| task.messages.push_back(message))
@@ -187,11 +156,11 @@ impl Member {
             }
             Input::Cancel(id) => self.tasks.deliver(id, Priority::Urgent, |task| task.is_cancelled = true),
             Input::Reply(reply) => {
-                self.services.health.on_reply(&reply);
+                self.kernel.progress.on_reply(&reply);
                 self.tasks.on_reply(reply);
             }
             Input::Completed(completion) => {
-                self.services.logins.on_completed(&completion, &mut self.tasks);
+                self.kernel.logins.on_completed(&completion, &mut self.tasks);
                 self.tasks.on_completed(completion);
             }
             Input::Weak(input) => self.services.weak.host.step(now, *input),
@@ -222,30 +191,28 @@ impl Member {
         inputs.drain(..).for_each(|input| self.on_input(now, input, replica.machine().users()));
         self.inputs = inputs;
 
-        let Member { config, services, tasks, conditions, .. } = self;
+        let Member { config, kernel, services, tasks, conditions, .. } = self;
         conditions.update(replica, tasks);
-        services.health.follow(now, replica, env.timings(), tasks);
+        kernel.progress.follow(now, replica, env.timings(), tasks);
         services.activity.follow(now, replica, env.timings());
         services.etcd.follow(replica.machine_mut(), tasks);
         services.watches.follow(replica, tasks);
         services.http.lock_waiters.wake(replica.machine_mut().models_mut().locks.take_changes(), tasks);
-        services.maintenance.follow(config.id, replica);
+        kernel.space.follow(config.id, replica);
         services.weak.run(now, replica, env, tasks, out);
         tasks.wake_due(replica.applied(), env);
 
         let mut stopwatch = env.stopwatch();
         while let Some((mut polled, turn)) = tasks.take_ready() {
             let task = &mut polled.state;
-            let mut cx = Context { now, config, replica, env, services, out, tasks, conditions, task };
-            let progress = match &mut polled.work {
-                Work::Call(call) => call.poll(&mut cx),
-                Work::Job(job) if cx.is_trusted() || job.runs_in_quarantine() => job.poll(&mut cx),
-                Work::Job(_) => Poll::Pending,
-            };
+            let mut cx =
+                Context { now, config, replica, env, kernel, services, out, tasks, conditions, task };
+            let may_run = cx.is_trusted() || polled.work.runs_in_quarantine();
+            let progress = if may_run { polled.work.poll(&mut cx) } else { Poll::Pending };
             if progress.is_ready() {
                 cx.release();
             }
-            services.logins.end_turn(polled.state.id, tasks);
+            kernel.logins.end_turn(polled.state.id, tasks);
 
             let began = mem::replace(&mut stopwatch, env.stopwatch());
             tasks.charge(&mut polled.state, turn, stopwatch.since(began));
@@ -276,7 +243,12 @@ impl Member {
         &self.config
     }
 
-    /// Returns the state of the services.
+    /// Returns the state of the kernel.
+    pub fn kernel(&self) -> &Kernel {
+        &self.kernel
+    }
+
+    /// Returns the state of the APIs and of the reports.
     pub fn services(&self) -> &Services {
         &self.services
     }
@@ -289,16 +261,5 @@ impl Member {
     /// Returns the number of requests that wait for the replica or for an effect.
     pub fn requests_waiting(&self) -> usize {
         self.tasks.tickets_open()
-    }
-
-    fn call_for(&mut self, request: Request) -> Box<dyn Call> {
-        match request {
-            Request::Etcd(request) => self.services.etcd.call_for(&self.config.etcd, request),
-            Request::ZooKeeper(request) => zookeeper::call_for(&self.config, request),
-            Request::Http(request) => Box::new(http::HttpCall::new(request)),
-            Request::Link(request) => groups::call_for(request),
-            Request::Consul(request) => consul::call_for(request),
-            Request::Admit(policy) => Box::new(Admit(policy)),
-        }
     }
 }

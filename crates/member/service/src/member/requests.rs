@@ -1,5 +1,7 @@
 //! All requests to the replica and to the coordinator, each with the type of its reply.
 
+pub(super) use super::tickets::{ToReplica, barrier};
+
 use super::tickets::Selector;
 use crate::{Machine, Query, Response, selector};
 use bytes::Bytes;
@@ -16,12 +18,6 @@ use synod_replica::model::{DataModel, ModelId};
 use synod_replica::{Change, LeaseTime, Request};
 use synod_zookeeper::service::{ReplicaRequest, Reply};
 
-/// A request to the replica that yields a `T`, unless it fails.
-pub(super) struct ToReplica<T> {
-    pub request: Request<Query>,
-    pub selector: Selector<Outcome<Machine>, T>,
-}
-
 /// A request to the coordinator or the orchestrator that yields a `T`, unless it fails.
 pub(super) struct ToCoordinator<T> {
     pub request: transactions::Request,
@@ -33,18 +29,6 @@ pub(super) struct Membership {
     /// Id of the added member; 0 if none was added.
     pub added: NodeId,
     pub members: Vec<Member>,
-}
-
-/// A plain request is for a task that needs to know only whether it has succeeded.
-impl From<Request<Query>> for ToReplica<()> {
-    fn from(request: Request<Query>) -> Self {
-        ToReplica { request, selector: |_| Some(()) }
-    }
-}
-
-/// Waits until this member has applied all writes that were acknowledged before.
-pub(super) fn barrier() -> ToReplica<()> {
-    Request::Read(Query::Reached).into()
 }
 
 /// Returns the time of a lease, or `None` if there is no such lease.

@@ -63,7 +63,7 @@ pub(super) struct Following {
 }
 
 pub(super) fn start(config: &Config, tasks: &mut Tasks) {
-    if let Some(policy) = config.maintenance.auto_finalize.filter(|_| !config.groups.is_further_group) {
+    if let Some(policy) = config.auto_finalize.filter(|_| !config.groups.is_further_group) {
         tasks.spawn(Finalizer { policy, due: Time::ZERO, attempt: None });
     }
 }

@@ -1,12 +1,15 @@
 //! Runs the causal and eventual keyspaces in each run of the member, before and after its tasks.
 
+use super::members::member_ids;
 use super::tasks::Tasks;
 use super::{Config, Context, EffectTicket, Environment, Notice, Outbox};
 use crate::Machine;
 use std::task::{Poll, ready};
 use synod_keyspaces::KeyspaceId;
 use synod_keyspaces::weak::WeakError;
-use synod_keyspaces::weak::host::{Catalog, WeakFailure, WeakFiles, WeakHost, WeakRequest, WeakResponse};
+use synod_keyspaces::weak::host::{
+    Catalog, DataAtRisk, Survey, WeakFailure, WeakFiles, WeakHost, WeakRequest, WeakResponse,
+};
 use synod_protocols::weak::Refusal;
 use synod_protocols::{NodeId, Time};
 use synod_replica::Replica;
@@ -127,9 +130,22 @@ impl WeakTicket {
     }
 }
 
-/// Returns the latest membership.
-pub(super) fn member_ids(replica: &Replica<Machine>) -> Vec<NodeId> {
-    replica.process().members().iter().map(|member| member.id).collect()
+/// Finds the members that keep the weak keyspaces' data if one leaves. Yields `None` without such keyspaces.
+pub(super) fn find_keepers(
+    cx: &mut Context<'_>,
+    survey: &mut Option<Survey>,
+    leaving: NodeId,
+) -> Poll<Option<Result<Vec<NodeId>, DataAtRisk>>> {
+    let host = &cx.services.weak.host;
+    if host.is_empty() {
+        return Poll::Ready(None);
+    }
+    let survey = survey.get_or_insert_with(|| Survey::new(cx.now));
+    let keepers = host.poll_keepers(cx.now, survey, leaving, &member_ids(cx.replica));
+    if keepers.is_pending() {
+        cx.wake_at(cx.now + Survey::PAUSE);
+    }
+    keepers.map(Some)
 }
 
 fn catalog(replica: &Replica<Machine>) -> Catalog<'_> {

@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::weak_files::MemoryFiles;
 use crate::Models;
 use crate::member::http::{Destination, ForwardError, Forwarded, HealthFacts, HostCall};
-use crate::member::maintenance::Measurement;
+use crate::member::space::Measurement;
 use crate::member::transactions::{ParticipantQuery, QueryError};
 use crate::member::*;
 use ::http::StatusCode;

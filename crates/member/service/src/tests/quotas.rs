@@ -5,7 +5,7 @@ use super::client::etcd::put;
 use super::client::users::keys;
 use super::client::zookeeper::Session;
 use super::host::Host;
-use crate::member::maintenance::DiskLimits;
+use crate::member::space::DiskLimits;
 use serde_json::json;
 use std::time::Duration;
 use synod_auth::PermissionType;

@@ -5,7 +5,7 @@ use super::client::users::{keys, scoped};
 use super::host::Host;
 use super::keyspaces::add;
 use crate::member::Config;
-use crate::member::maintenance::DiskLimits;
+use crate::member::space::DiskLimits;
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_auth::{PermissionType, Scope};

@@ -145,7 +145,7 @@ fn an_approver_cannot_start_sagas_and_a_starter_can_approve_only_actions() {
 #[test]
 fn before_an_upgrade_is_finalized_only_the_approvals_of_the_first_release_work() {
     let cluster = Cluster::with_version("raft", vec![AnyMap::new(MemoryState::default())], Versions::FIRST);
-    let client = shop(Client::of(Host::on(cluster, |config| config.maintenance.auto_finalize = None)));
+    let client = shop(Client::of(Host::on(cluster, |config| config.auto_finalize = None)));
     assert_eq!(client.http(BEGIN, plan(approval(), "ann".into())).error(), (409, "refused"));
     client.http(BEGIN, plan(approved_action(Some(1_000)), "ann".into()));
     client.pass(3 * SECOND);

@@ -6,7 +6,7 @@ use super::host::Host;
 use super::keyspaces::{add, transfer, two_banks};
 use super::sagas::saga;
 use crate::member::Notice;
-use crate::member::maintenance::DiskLimits;
+use crate::member::space::DiskLimits;
 use serde_json::json;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;

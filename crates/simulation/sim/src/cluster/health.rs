@@ -9,7 +9,8 @@ use std::time::Duration;
 use synod_api::diagnosis::Finding;
 use synod_protocols::{NodeId, Time};
 use synod_service::member::Input;
-use synod_service::member::health::{Effect, HostFacts, Report, Timings, Total};
+use synod_service::member::Timings;
+use synod_service::member::health::{Effect, HostFacts, Report, Total};
 
 /// Number of rounds in one write after which a member must not be ready. It may first wait for older work.
 const HUNG_ROUNDS: u32 = 2 * REQUEST_ELECTIONS + 2;
@@ -71,7 +72,7 @@ impl Cluster<'_> {
     }
 
     fn inspect_disk(&mut self, machine: u8) -> HostFacts {
-        let is_ready = self.member(machine).is_some_and(|it| it.services().health.stall().is_none());
+        let is_ready = self.member(machine).is_some_and(|it| it.kernel().progress.describe_stall().is_none());
         let meter = &mut self.nodes[usize::from(machine)].services.as_mut().expect("it has just run").disk;
         let facts = HostFacts { syncs: meter.syncs, ..HostFacts::default() };
         if let Some(write) = &mut meter.write {

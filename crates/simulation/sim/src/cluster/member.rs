@@ -26,7 +26,7 @@ use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::clock::Clock;
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::{ClientError, Outcome, Reply};
-use synod_service::member::health::Timings;
+use synod_service::member::Timings;
 use synod_service::member::http::HostCall;
 use synod_service::member::sharing::Resource;
 use synod_service::member::{

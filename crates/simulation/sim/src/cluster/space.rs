@@ -8,8 +8,9 @@ use std::time::Duration;
 use synod_engine::FlushSlot;
 use synod_replica::disk_space::{DiskSpace, Reserve};
 use synod_service::member::Completion;
-use synod_service::member::maintenance::{DiskLimits, Effect, Measurement, StorageStatus};
+use synod_service::member::maintenance::{Effect, StorageStatus};
 use synod_service::member::members::is_learner;
+use synod_service::member::space::{DiskLimits, Measurement};
 
 const DISK_BYTES: u64 = 1 << 40;
 const QUOTA_BYTES: u64 = 1 << 32;
@@ -75,10 +76,7 @@ impl Cluster<'_> {
     }
 
     fn measure(&mut self, machine: u8) -> Measurement {
-        if self
-            .member(machine)
-            .is_some_and(|member| member.services().maintenance.reserve_exhaustion().is_some())
-        {
+        if self.member(machine).is_some_and(|member| member.kernel().space.reserve_exhaustion().is_some()) {
             self.run.reach(situations::RESERVE_SPENT);
         }
 

@@ -19,7 +19,7 @@ use synod_api::groups::AddGroup;
 use synod_etcd::proto::etcdserverpb::{HashKvRequest, PutRequest};
 use synod_keyspaces::{GroupId, GroupState};
 use synod_protocols::Rng;
-use synod_service::member::groups::GroupRejection;
+use synod_service::member::standing::GroupRejection;
 use synod_service::member::{self, Caller, Rejection, TaskId};
 
 situations! {

@@ -74,10 +74,10 @@ pub(super) async fn record(member: Rc<Runtime>) {
 /// Returns the alarms that concern this member.
 pub(super) fn alarms(member: &Runtime) -> Vec<Alarm> {
     let alarms = [
-        (Alarm::Disk, services(member).maintenance.disk.is_low),
+        (Alarm::Disk, crate::host::kernel(member).space.disk.is_low),
         (
             Alarm::Quota,
-            services(member).maintenance.space_limit().is_some_and(|it| it != SpaceLimit::DiskReserve),
+            crate::host::kernel(member).space.limit().is_some_and(|it| it != SpaceLimit::DiskReserve),
         ),
         (Alarm::Corrupt, crate::host::integrity::has_alarm(member)),
     ];

@@ -82,7 +82,7 @@ pub(super) fn status(member: &Runtime) -> Status {
 
 /// Returns this member's status, with its resources.
 pub(super) fn report(member: &Runtime) -> MemberReport {
-    let space = services(member).maintenance.disk.measured.space;
+    let space = crate::host::kernel(member).space.disk.measured.space;
     let backups = services(member).maintenance.backups;
     let recorded = &member.service().http.history;
     MemberReport {
@@ -92,7 +92,10 @@ pub(super) fn report(member: &Runtime) -> MemberReport {
         alarms: history::alarms(member),
         certificates: recorded.certificates.iter().map(certificate).collect(),
         backup: BackupStatus {
-            last_ms: backups.last_success.max(backups.last_sent).map(|time| time.as_millis() as u64),
+            last_ms: backups
+                .last_success
+                .max(services(member).etcd.last_snapshot_sent)
+                .map(|time| time.as_millis() as u64),
             failing: backups.last_failure > backups.last_success,
         },
         disk: DiskStatus {

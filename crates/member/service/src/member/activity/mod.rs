@@ -10,9 +10,9 @@ mod timeline;
 mod trace;
 
 pub use ranking::merge;
-pub(super) use trace::Trace;
+pub(super) use trace::{Trace, Traced};
 
-use super::health::Timings;
+use super::Timings;
 use crate::Machine;
 use operation::Operation;
 use ranking::Rankings;
@@ -22,7 +22,6 @@ use std::time::Duration;
 use synod_api::activity::Top;
 use synod_protocols::Time;
 use synod_replica::Replica;
-use synod_zookeeper::service::Answered;
 use timeline::Timeline;
 
 /// The requests that a member has served.
@@ -32,8 +31,6 @@ pub struct Activity {
     rankings: Rankings,
     slow: SlowLog,
     timeline: Timeline,
-    /// The requests that a ZooKeeper connection has answered in the current poll. Its trace takes them.
-    pub(super) answered: Vec<Answered>,
 }
 
 /// The amount of some requests.

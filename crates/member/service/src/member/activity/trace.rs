@@ -5,9 +5,11 @@ use super::operation::Operation;
 use super::ranking::Source;
 use super::slow::SLOW;
 use super::timeline::{RESOLUTION, Waits};
-use crate::member::{Client, Context, Notice, Output, Rejection, Request, Response, consul, etcd, http};
+use crate::member::admission::Guarded;
+use crate::member::{Client, Context, Job, Notice, Output, Rejection, Request, Response, consul, etcd, http};
 use prost::Message;
 use std::mem;
+use std::task::Poll;
 use std::time::Duration;
 use synod_api::activity::{Api, SlowRequest};
 use synod_etcd::{Code, Refusal};
@@ -15,6 +17,26 @@ use synod_protocols::Time;
 use synod_replica::ClientError;
 use synod_zookeeper::protocol::opcode;
 use synod_zookeeper::service::Answered;
+
+/// A call with its trace, as the scheduler sees it.
+pub(in crate::member) struct Traced {
+    pub call: Guarded,
+    pub trace: Trace,
+}
+
+impl Job for Traced {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.trace.before_poll(cx);
+        let progress = self.call.poll(cx);
+        self.trace.after_poll(cx);
+        progress
+    }
+
+    /// Admission decides which calls do.
+    fn runs_in_quarantine(&self) -> bool {
+        true
+    }
+}
 
 /// The measurements of a call so far.
 #[derive(Default)]
@@ -48,14 +70,14 @@ impl Trace {
         Trace { operation: Operation::of(request), ..Trace::default() }
     }
 
-    pub(in crate::member) fn before_poll(&mut self, cx: &Context<'_>) {
+    fn before_poll(&mut self, cx: &Context<'_>) {
         self.first_output = cx.out.outputs.len();
         self.poll_began = cx.env.stopwatch();
         self.has_waited = !cx.task.replies.is_empty() || cx.services.transactions.serves(cx.id());
     }
 
     /// Counts the outputs of a poll. A stream is counted as it goes, because it may never end.
-    pub(in crate::member) fn after_poll(&mut self, cx: &mut Context<'_>) {
+    fn after_poll(&mut self, cx: &mut Context<'_>) {
         let Some(operation) = &mut self.operation else { return };
         if cx.task.is_reported_elsewhere {
             return;
@@ -64,7 +86,7 @@ impl Trace {
         let work = record.work + cx.task.charged + cx.env.stopwatch().since(self.poll_began);
         let new_work = work.saturating_sub(self.counted_work);
         if operation.api == Api::ZooKeeper {
-            let answered = mem::take(&mut cx.services.activity.answered);
+            let answered = mem::take(&mut cx.services.zookeeper.answered);
             for request in &answered {
                 record_zookeeper(cx, request, new_work / answered.len() as u32);
                 self.counted_work = work;

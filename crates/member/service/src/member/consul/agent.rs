@@ -152,7 +152,7 @@ impl ForceLeave {
         let (command, users) = match &mut self.proposal {
             Some(proposal) => proposal,
             undecided => {
-                let members = member::weak::member_ids(cx.replica);
+                let members = member::members::member_ids(cx.replica);
                 let decided = ready!(fetch_state(cx, |consul| consul.forced_leave(&self.node, &members)))?;
                 let Ok(Some(command)) = decided else { return Poll::Ready(Ok(decided.map(|_| Vec::new()))) };
                 cx.check(Auth::check_admin)?;

@@ -58,7 +58,7 @@ impl Call for AuthorizeCall {
         let ticket = match cx.login().clone() {
             Login::Password(Some(login)) | Login::Token(Some(login)) => {
                 ready!(session::ensure_seal(cx, &mut self.sealing))?;
-                super::tickets::issue(cx, &login)
+                member::logins::agents::issue(cx, &login)
             }
             _ => None,
         };

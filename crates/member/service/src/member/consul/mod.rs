@@ -10,10 +10,11 @@ mod reads;
 pub mod rejections;
 mod retry;
 mod stream;
-pub(super) mod tickets;
 mod writes;
 
 pub use synod_consul::agent::{ProbeRequest, ProbeResult};
+
+pub(super) use retry::{LOCKS, SESSIONS};
 
 use super::sharing::Host;
 use super::tasks::Tasks;
@@ -267,7 +268,7 @@ struct Notifier;
 
 impl Job for Notifier {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let follows_leader = super::health::follows_leader(cx);
+        let follows_leader = super::progress::follows_leader(cx);
         let consul = &mut cx.services.consul;
         let mut changes = cx.replica.machine_mut().models_mut().consul.take_changes();
         if follows_leader {

@@ -1,6 +1,6 @@
 //! The member's rejections, with the statuses and texts that Consul's clients expect.
 
-use crate::member::groups::GroupRejection;
+use crate::member::standing::GroupRejection;
 use crate::member::{Limit, Rejection, SpaceLimit};
 use synod_auth::AuthError;
 use synod_consul::api::{Reply, relayed};

@@ -14,6 +14,22 @@ use synod_replica::{ClientError, LeaseTime};
 /// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The sessions of all clients.
+pub(in crate::member) const SESSIONS: Quota = Quota {
+    id: 4,
+    resource: "Consul's sessions (`consul-records-max`)",
+    capacity: |config| config.consul.limits.count_max,
+    records: |models| (models.consul.table().leases().ledger(), models.consul.counts().sessions),
+};
+
+/// The keys that sessions hold.
+pub(in crate::member) const LOCKS: Quota = Quota {
+    id: 5,
+    resource: "Consul's locks (`consul-records-max`)",
+    capacity: |config| config.consul.limits.count_max,
+    records: |models| (models.consul.table().leases().ledger(), models.consul.counts().locks),
+};
+
 /// One request at a time, retried while that is safe. It can be used again after each result.
 #[derive(Default)]
 pub(super) struct Retry {
@@ -155,11 +171,11 @@ fn deletes_trees(command: &Command) -> bool {
 }
 
 /// Returns the quota whose records a command may create.
-fn quota_of(command: &Command) -> Option<Quota> {
+fn quota_of(command: &Command) -> Option<&'static Quota> {
     let locks = |op: &Op| matches!(op, Op::Key { verb: Verb::Lock { .. }, .. });
     match command {
-        Command::CreateSession { .. } => Some(Quota::ConsulSessions),
-        Command::Txn { ops } => ops.iter().any(locks).then_some(Quota::ConsulLocks),
+        Command::CreateSession { .. } => Some(&SESSIONS),
+        Command::Txn { ops } => ops.iter().any(locks).then_some(&LOCKS),
         _ => None,
     }
 }

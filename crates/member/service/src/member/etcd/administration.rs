@@ -82,7 +82,7 @@ impl Administration {
                 let effect = |ticket| Effect::Snapshot { is_stale, without_groups, ticket };
                 let response = ready!(self.delegate(cx, effect))?;
                 if matches!(response, Response::Ended) && is_complete {
-                    cx.services.maintenance.backups.last_sent = Some(cx.wall_time());
+                    cx.services.etcd.last_snapshot_sent = Some(cx.wall_time());
                 }
                 return Poll::Ready(Ok(response));
             }

@@ -3,7 +3,6 @@
 use super::{Response, header};
 use crate::member::members::{self, is_learner};
 use crate::member::requests::{self, Membership};
-use crate::member::weak::member_ids;
 use crate::member::{Context, Ticket};
 use std::task::{Poll, ready};
 use synod_etcd::proto::etcdserverpb::{
@@ -20,6 +19,11 @@ use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, Membe
 use synod_replica::Change;
 use synod_replica::address::{MemberInfo, check_advertised};
 use synod_replica::identity::{Admission, Digits, MemberRecord, is_name, replace_command};
+
+/// Finds the members that keep the data outside of the log if one leaves. Yields `None` if there is no such
+/// data.
+pub(in crate::member) type FindKeepers =
+    fn(&mut Context<'_>, &mut Option<Survey>, NodeId) -> Poll<Option<Result<Vec<NodeId>, DataAtRisk>>>;
 
 /// The waits of a call about the members.
 #[derive(Default)]
@@ -94,16 +98,9 @@ fn removal(
     let present = members::list(cx);
     // The log refuses to remove the only member in any case.
     let leaving = present.iter().find(|found| found.id == member && found.started && present.len() > 1);
-    let weak = cx.services.weak.host();
-    let Some(leaving) = leaving.filter(|_| !request.force && !weak.is_empty()) else {
-        return Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))));
-    };
-
-    let survey = survey.get_or_insert_with(|| Survey::new(cx.now));
-    let Poll::Ready(keepers) = weak.poll_keepers(cx.now, survey, member, &member_ids(cx.replica)) else {
-        cx.wake_at(cx.now + Survey::PAUSE);
-        return Poll::Pending;
-    };
+    let unchecked = Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))));
+    let Some(leaving) = leaving.filter(|_| !request.force) else { return unchecked };
+    let Some(keepers) = ready!((cx.services.etcd.find_keepers)(cx, survey, member)) else { return unchecked };
     let keepers = keepers.map_err(|why| refuse_removal(&leaving.name, why))?;
     Poll::Ready(Ok(Change::RemoveIfKept { member, keepers }))
 }

@@ -4,6 +4,7 @@ mod administration;
 mod membership;
 mod metadata;
 mod operation;
+pub(super) mod passwords;
 mod reads;
 mod recipes;
 mod streams;
@@ -11,12 +12,15 @@ mod watch;
 
 pub use metadata::ETCD_STORE;
 
+use super::quotas::Quota;
 use super::tasks::Tasks;
 use super::{AuditResult, Call, CatchUp, Context, EffectTicket, Needs, Policy, Rejection, TaskId};
 use crate::Machine;
 use bytes::Bytes;
+use membership::FindKeepers;
 use std::collections::BTreeMap;
 use std::task::Poll;
+use std::time::Duration;
 use synod_auth::{Access, Login, Route};
 use synod_etcd::proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use synod_etcd::service::{
@@ -24,6 +28,14 @@ use synod_etcd::service::{
 };
 use synod_etcd::{Code, Limits, Refusal, Watchers};
 use synod_replica::ClientError;
+
+/// The leases of all clients.
+pub(super) const LEASES: Quota = Quota {
+    id: 0,
+    resource: "etcd's leases (`leases-max`)",
+    capacity: |config| config.etcd.leases_max as u64,
+    records: |models| (models.store.leases().ledger(), models.store.leases().len() as u64),
+};
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix.
 pub const VERSION: &str = "3.6.14";
@@ -93,6 +105,9 @@ pub enum Effect {
 pub struct Etcd {
     /// Results of the calls since the start.
     pub stats: Stats,
+    /// Time since 1970 at which a client last received a whole snapshot.
+    pub last_snapshot_sent: Option<Duration>,
+    find_keepers: FindKeepers,
     state: ServiceState,
     streams: BTreeMap<StreamId, TaskId>,
 }
@@ -153,9 +168,11 @@ impl Etcd {
         self.state.watchers()
     }
 
-    pub(super) fn new(config: &super::Config) -> Etcd {
+    pub(super) fn new(config: &super::Config, find_keepers: FindKeepers) -> Etcd {
         Etcd {
             stats: Stats::default(),
+            last_snapshot_sent: None,
+            find_keepers,
             state: ServiceState::new(config.etcd.clone()),
             streams: BTreeMap::new(),
         }

@@ -7,17 +7,17 @@
 use super::administration::Administration;
 use super::metadata::Metadata;
 use super::reads::{PartRead, PastRead, TxnRead, begin_past_reads, read_store};
-use super::{Request, Response, conclude, on_refused, policy_for_large, policy_of, with_service};
+use super::{
+    LEASES, Request, Response, conclude, on_refused, passwords, policy_for_large, policy_of, with_service,
+};
 use crate::Query;
 use crate::member::logins::Hashing;
-use crate::member::maintenance::Records;
-use crate::member::quotas::Quota;
 use crate::member::sharing::{work_of_bytes, work_of_keys};
+use crate::member::space::Records;
 use crate::member::tickets::select;
 use crate::member::trial::{Bound, Measured};
 use crate::member::{
-    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, groups, passwords,
-    requests,
+    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, requests, standing,
 };
 use bytes::Bytes;
 use std::mem;
@@ -111,7 +111,7 @@ const BEGINNING: Stage = Stage::Authorizing { has_caught_up: false };
 impl Call for Operation {
     fn policy(&self, cx: &Context<'_>) -> Policy {
         let mut policy = policy_of(self.rpc.route);
-        if self.rpc.route.access == Access::Open && groups::lacks_users(cx) {
+        if self.rpc.route.access == Access::Open && standing::lacks_users(cx) {
             // Stale users could accept an old password, and all groups accept the first group's tokens.
             policy.needs = Needs::FirstGroup;
         }
@@ -495,7 +495,7 @@ impl Operation {
         if matches!(command, Command::Txn(_)) && !self.is_nested {
             ready!(cx.hold(full.result_bytes(work)));
         }
-        let records = matches!(command, Command::LeaseGrant(_)).then_some(Records::EtcdLeases);
+        let records = matches!(command, Command::LeaseGrant(_)).then_some(Records::Of(&LEASES));
         cx.check_space_for(&cx.holder(), command.growth(), records).map_err(Rejection::NoSpace)?;
 
         let encoded = self.encoded.clone().unwrap_or_else(|| command.encode());
@@ -505,7 +505,7 @@ impl Operation {
         }
         let mut request = requests::store(entry);
         if matches!(command, Command::LeaseGrant(_)) {
-            request = cx.allot(Quota::EtcdLeases, &cx.holder(), request);
+            request = cx.allot(&LEASES, &cx.holder(), request);
         }
         Poll::Ready(Ok((Stage::Proposing(cx.submit_as(cx.id(), request, work), None), kind)))
     }

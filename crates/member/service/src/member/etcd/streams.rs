@@ -2,7 +2,7 @@
 
 use super::{Request, Response, conclude, on_refused, policy_for_large, policy_of};
 use crate::member::sharing::LOGIN_TIMEOUT;
-use crate::member::{self, Call, Check, Context, Policy, Rejection, health};
+use crate::member::{self, Call, Check, Context, Policy, Rejection, progress};
 use bytes::Bytes;
 use std::mem;
 use std::task::{Poll, ready};
@@ -99,7 +99,7 @@ impl LeaderCheck {
     }
 
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Refusal> {
-        match (&*self, health::follows_leader(cx)) {
+        match (&*self, progress::follows_leader(cx)) {
             (LeaderCheck::Unneeded, _) => return Ok(()),
             (_, true) => *self = LeaderCheck::Led,
             (LeaderCheck::Led, false) => *self = LeaderCheck::FailsAt(cx.now + LEADERLESS_MAX),
@@ -127,7 +127,7 @@ impl Health {
 
         let follows = self.rpc.kind == RpcKind::Health { follows: true };
         let status = match decode::<HealthCheckRequest>(self.message.clone())?.service.is_empty() {
-            true if cx.is_trusted() && !cx.services.health.is_stalled() => ServingStatus::Serving,
+            true if cx.is_trusted() && !cx.kernel.progress.is_stalled() => ServingStatus::Serving,
             true => ServingStatus::NotServing,
             false if follows => ServingStatus::ServiceUnknown,
             false => return Poll::Ready(Err(Refusal::new(Code::NotFound, "unknown service"))),

@@ -4,7 +4,8 @@
 //! every live group is a witness, whether or not it responds, and a slow response counts as none.
 
 use super::link::{LinkRequest, LinkResponse, Rpc};
-use super::{RefreshUsers, Silence, endpoint_of, group_status, is_further, is_live, layout};
+use super::{endpoint_of, group_status, is_live, layout};
+use crate::member::standing::{RefreshUsers, Silence, is_further};
 use crate::member::{Context, Job, Notice};
 use std::mem;
 use std::task::{Poll, ready};
@@ -98,8 +99,8 @@ impl Job for Monitor {
                 }
                 Stage::CopyingUsers { version, refresh } => {
                     ready!(refresh.poll(cx));
-                    let copies = &mut cx.services.groups.users;
-                    copies.required = copies.required.max(*version);
+                    let standing = &mut cx.kernel.standing;
+                    standing.users_required = standing.users_required.max(*version);
                     pause
                 }
                 Stage::Paused(until) => {
@@ -114,7 +115,7 @@ impl Job for Monitor {
 /// Sends the requests of a round, and returns the members of all groups, including this one.
 fn begin_round(cx: &mut Context<'_>, membership: &Membership, is_full_round: bool) -> Vec<Peer> {
     let asks_all = read_clock(cx).status != ClockStatus::Checked || is_full_round;
-    let factor = if cx.services.groups.silent_rounds() > 0 { RECONNECT_FACTOR } else { 1 };
+    let factor = if cx.kernel.standing.silent_rounds() > 0 { RECONNECT_FACTOR } else { 1 };
     let timeout = cx.config.groups.clock_timeout * factor;
     let members = cx.replica.process().members();
     let own = members.iter().find(|it| it.id == cx.config.id).and_then(|it| endpoint_of(cx, it));
@@ -201,7 +202,7 @@ fn follow_first_group(cx: &mut Context<'_>, peers: &[Peer]) -> Option<u64> {
         return None;
     }
     let first = || peers.iter().filter(|peer| peer.group == GroupId::FIRST);
-    let before = mem::take(&mut cx.services.groups.first);
+    let before = mem::take(&mut cx.kernel.standing.first);
     for Peer { endpoint, report, .. } in first() {
         let old = before.get(endpoint).copied().unwrap_or_default();
         let silence = Silence {
@@ -212,7 +213,7 @@ fn follow_first_group(cx: &mut Context<'_>, peers: &[Peer]) -> Option<u64> {
                 old.leaderless.saturating_add(1)
             },
         };
-        cx.services.groups.first.insert(endpoint.clone(), silence);
+        cx.kernel.standing.first.insert(endpoint.clone(), silence);
     }
     first().filter_map(|peer| Some(peer.report?.users)).max().filter(|it| *it > cx.state().users().version())
 }

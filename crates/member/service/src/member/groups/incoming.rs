@@ -4,7 +4,8 @@ use super::LayoutTicket;
 use super::export::{FetchPart, PartReader};
 use super::joining::{self, Acceptance};
 use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
-use super::{GroupRejection, is_further, layout, own_key, read_clock, reads, recovery, suspension, users};
+use super::{layout, own_key, read_clock, reads, recovery, users};
+use crate::member::standing::{GroupRejection, is_further, suspension};
 use crate::member::watches::feed;
 use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, Ticket, session, upgrade};
 use bytes::Bytes;
@@ -160,7 +161,7 @@ impl Incoming {
                 has_leader: cx.conditions.leader.is_some(),
             }),
             (LinkRequest::Health, Some(_)) => {
-                Ok(LinkResponse::Health { json: cx.services.health.encode_group() })
+                Ok(LinkResponse::Health { json: cx.services.groups.health.clone() })
             }
             (LinkRequest::Users { known }, Some(_)) if !is_further(cx) => {
                 Ok(LinkResponse::Users { copy: ready!(users::read_newer(cx, &mut self.ticket, *known)) })

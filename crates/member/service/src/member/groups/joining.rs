@@ -12,6 +12,7 @@
 use super::LayoutTicket;
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
 use super::{UsersCopy, endpoints, layout, own_key};
+use crate::member::standing::is_waiting;
 use crate::member::{Context, Ticket, requests, session};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
@@ -86,12 +87,6 @@ impl fmt::Debug for GroupSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("GroupSecret")
     }
-}
-
-/// True if this member belongs to a further group, and does not know yet that it was added.
-pub(super) fn is_waiting(cx: &Context<'_>) -> bool {
-    cx.config.groups.is_further_group
-        && cx.state().keyspaces().membership().is_none_or(|it| it.own == GroupId(0))
 }
 
 /// True if a stranger may try to prove the secret.

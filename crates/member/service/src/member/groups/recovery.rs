@@ -6,8 +6,8 @@
 
 use super::LayoutTicket;
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
-use super::{GroupRejection, Groups, UsersCopy, endpoints, layout, read_clock};
-use crate::Machine;
+use super::{UsersCopy, endpoints, layout, read_clock};
+use crate::member::standing::GroupRejection;
 use crate::member::{Context, Job, Notice, Ticket, requests};
 use std::collections::BTreeMap;
 use std::mem;
@@ -20,26 +20,10 @@ use synod_protocols::Time;
 use synod_protocols::commit::Decision;
 use synod_replica::clock::ClockStatus;
 
-impl Groups {
-    /// Returns the reason why a recovery keeps this member from serving, if there is one.
-    pub fn suspension(&self, state: &Machine) -> Option<GroupRejection> {
-        let recovery = state.keyspaces().recovery();
-        if recovery.is_retired || self.is_fenced {
-            return Some(GroupRejection::Fenced);
-        }
-        recovery.pending.as_ref().map(|_| GroupRejection::Recovering)
-    }
-}
-
-/// See [`Groups::suspension`].
-pub(in crate::member) fn suspension(cx: &Context<'_>) -> Option<GroupRejection> {
-    cx.services.groups.suspension(cx.state())
-}
-
 /// Stops serving, after another group has reported that this group was recovered without this member.
 pub(super) fn on_fenced(cx: &mut Context<'_>) {
     cx.notify(Notice::RepeatedWarning(GroupRejection::Fenced.to_string()));
-    if !mem::replace(&mut cx.services.groups.is_fenced, true) {
+    if !mem::replace(&mut cx.kernel.standing.is_fenced, true) {
         cx.tasks.spawn(Retirement::default());
     }
 }

@@ -4,19 +4,16 @@
 //! If that refresh fails, the member permits nothing until it has the reported version.
 
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
-use super::{first_group, is_further};
-use crate::member::{Context, Job, Notice, TaskId, Ticket};
+use crate::member::tasks::Tasks;
+use crate::member::{Context, Job, Notice, Ticket};
 use bytes::Bytes;
+use std::fmt;
 use std::task::{Poll, ready};
-use std::{fmt, mem};
 use synod_auth::Auth;
 use synod_etcd::copy_entry;
 use synod_keyspaces::Group;
 use synod_protocols::{Time, wire_format};
 use synod_replica::Request;
-
-/// Duration of a refresh at most, as a multiple of the timeout of a call.
-const REFRESH_TIMEOUTS: u32 = 3;
 
 /// The first group's users and roles, with the hashes of their passwords.
 #[derive(Clone)]
@@ -77,43 +74,9 @@ pub(super) fn read_newer(
     Poll::Ready((users.version() > known).then(|| UsersCopy::of(users)))
 }
 
-/// A member's attempts to copy the users. One runs at a time, so that many logins cause one log entry.
-#[derive(Default)]
-pub(super) struct Copies {
-    /// The version below which this member permits nothing.
-    pub required: u64,
-    started: u64,
-    finished: u64,
-    /// Tasks that wait for the running attempt.
-    waiters: Vec<TaskId>,
-}
-
-/// Waits briefly for an attempt that begins after the first poll. In the first group it does nothing.
-#[derive(Default)]
-pub(in crate::member) struct RefreshUsers {
-    attempt: Option<u64>,
-    deadline: Option<Time>,
-}
-
-impl RefreshUsers {
-    pub(in crate::member) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if !is_further(cx) || !cx.is_trusted() || cx.services.groups.is_first_unreachable() {
-            return Poll::Ready(());
-        }
-        let Some(first) = first_group(cx) else { return Poll::Ready(()) };
-        let limit = cx.now + cx.config.groups.call_timeout * REFRESH_TIMEOUTS;
-        let copies = &mut cx.services.groups.users;
-        if copies.finished >= *self.attempt.get_or_insert(copies.started + 1) {
-            return Poll::Ready(());
-        }
-
-        if copies.started == copies.finished {
-            copies.started += 1;
-            cx.tasks.spawn(Attempt { first, deadline: limit, stage: Stage::Idle });
-        }
-        copies.waiters.push(cx.task.id);
-        cx.until(*self.deadline.get_or_insert(limit))
-    }
+/// Starts an attempt to copy the users. It gives up at `deadline`.
+pub(in crate::member) fn copy_users(tasks: &mut Tasks, first: Group, deadline: Time) {
+    tasks.spawn(Attempt { first, deadline, stage: Stage::Idle });
 }
 
 struct Attempt {
@@ -139,9 +102,7 @@ impl Job for Attempt {
             )));
         }
 
-        let copies = &mut cx.services.groups.users;
-        copies.finished = copies.started;
-        mem::take(&mut copies.waiters).into_iter().for_each(|id| cx.tasks.defer(id));
+        cx.kernel.standing.on_refreshed(cx.tasks);
         Poll::Ready(())
     }
 }

@@ -5,9 +5,9 @@ use super::facts::{
     WorkFacts,
 };
 use super::findings::*;
-use super::progress::Stall;
 use crate::member::SpaceLimit;
-use crate::member::groups::GroupRejection;
+use crate::member::progress::Stall;
+use crate::member::standing::GroupRejection;
 use std::ops::Range;
 use std::time::Duration;
 use synod_api::units::{duration, size};

@@ -1,12 +1,14 @@
 //! The facts that a member collects about itself in each round.
 
-use super::progress::Stall;
 use super::trends::{Increase, Latency, Streak, Total};
-use crate::member::groups::{GroupRejection, suspension};
-use crate::member::maintenance::{BackupStats, Measurement};
+use crate::member::maintenance::BackupStats;
+use crate::member::progress::Stall;
+use crate::member::quotas::{Exhaustion, Quota, Unit};
 use crate::member::sharing::{Client, Resource, Shortage};
-use crate::member::transactions::registration;
-use crate::member::{Context, SpaceLimit, upgrade};
+use crate::member::space::Measurement;
+use crate::member::standing::{GroupRejection, suspension};
+use crate::member::transactions::{order_room, registration};
+use crate::member::{Context, SpaceLimit, consul, etcd, http, upgrade, zookeeper};
 use core::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
@@ -15,6 +17,16 @@ use synod_keyspaces::{GroupState, Limit};
 use synod_replica::Readiness;
 
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// The limited records of all APIs.
+const QUOTAS: [Quota; 6] = [
+    etcd::LEASES,
+    http::CLAIMS,
+    zookeeper::SESSIONS,
+    zookeeper::TIMED_NODES,
+    consul::SESSIONS,
+    consul::LOCKS,
+];
 
 /// The facts that only the host knows. Counters begin at the member's start.
 #[derive(Clone, Debug, Default)]
@@ -57,32 +69,6 @@ pub struct CertificateFile {
     pub option: &'static str,
     /// Times since 1970 between which it is valid. `None` if it cannot be read.
     pub validity: Option<Range<Duration>>,
-}
-
-/// A shared resource whose largest holder has used up its share.
-#[derive(Clone, Debug)]
-pub struct Exhaustion {
-    /// Description of the resource, with the option that sets its capacity.
-    pub resource: &'static str,
-    /// Unit of the amounts.
-    pub unit: Unit,
-    /// Description of the holder, such as "host 10.0.0.7".
-    pub holder: String,
-    /// Amount that it holds.
-    pub held: u64,
-    /// Amount that all clients share.
-    pub capacity: u64,
-    /// True if nothing is left for other clients either.
-    pub is_full: bool,
-}
-
-/// Unit of a shared resource.
-#[derive(Clone, Copy, Debug)]
-pub enum Unit {
-    /// A number of leases, connections or the like.
-    Records,
-    /// A size.
-    Bytes,
 }
 
 /// The input of the checks. The default describes a healthy member.
@@ -244,15 +230,19 @@ impl Collector {
         Facts {
             missing_data: cx.services.weak.host().missing_data(),
             unready: Some(cx.replica.readiness()).filter(|it| *it != Readiness::Ready),
-            stall: cx.services.health.progress.stall(),
+            stall: cx.kernel.progress.stall(),
             repair_cause: cx.replica.repair_status().cause,
             recent_repairs: self.repairs.follow(cx.now, 24 * 60 * MINUTE, host.repairs),
             pending_upgrade: upgrade::pending(cx),
             lacks_authentication: cx.conditions.has_started
                 && cx.is_trusted()
                 && !cx.state().users().is_enabled(),
-            own_resources: cx.services.maintenance.reserve_exhaustion().into_iter().chain(shortage).collect(),
-            quotas: if cx.is_trusted() { cx.exhausted_quotas() } else { Vec::new() },
+            own_resources: cx.kernel.space.reserve_exhaustion().into_iter().chain(shortage).collect(),
+            quotas: if cx.is_trusted() {
+                QUOTAS.iter().filter_map(|quota| cx.shared(quota).exhaustion()).collect()
+            } else {
+                Vec::new()
+            },
             disk: self.disk(cx, &host),
             load: self.load(cx, &host),
             clock: clock(cx),
@@ -267,17 +257,17 @@ impl Collector {
     }
 
     fn disk(&mut self, cx: &Context<'_>, host: &HostFacts) -> DiskFacts {
-        let maintenance = &cx.services.maintenance;
-        let measured = maintenance.disk.measured;
+        let space = &cx.kernel.space;
+        let measured = space.disk.measured;
         let limits = cx.config.maintenance.disk.filter(|_| measured.space.total > 0);
         DiskFacts {
             latest_sync: self.syncs.follow(host.syncs),
             typical_sync: self.syncs.typical(),
-            storage_stall: maintenance.stall(),
+            storage_stall: cx.services.maintenance.stall(),
             has_declined_leadership: false,
             measured,
-            is_low: maintenance.disk.is_low,
-            reached: maintenance.space_limit(),
+            is_low: space.disk.is_low,
+            reached: space.limit(),
             reserve: limits.map_or(0, |it| measured.space.limit(it.reserve)),
             quota: limits.map_or(0, |it| it.quota),
             index_quota: limits.map_or(0, |it| it.index_quota),
@@ -309,7 +299,7 @@ impl Collector {
         WorkFacts {
             move_waits_for: self.move_wait.follow(cx.now, is_same_move && unfinished.move_wait.is_some()),
             full_services: full_services(cx, &unfinished),
-            orders: cx.order_exhaustion(),
+            orders: order_room::exhaustion(cx),
             unfinished,
             heuristic_damage: self.heuristic_damage.follow(cx.now, 60 * MINUTE, counters.heuristic_damage),
             moves_undone: self.moves_undone.follow(cx.now, 15 * MINUTE, counters.moves_undone),
@@ -322,7 +312,7 @@ impl Collector {
                 + keyspaces.recovery().undecided_orphans().count(),
             lacking_credentials: lacking_credentials(cx),
             has_inactive_participants: registration::are_inactive(cx.state().registry()),
-            lacks_users: cx.services.groups.lacks_users(cx.state()),
+            lacks_users: cx.kernel.standing.lacks_users(cx.state()),
         }
     }
 }

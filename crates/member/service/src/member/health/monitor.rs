@@ -6,9 +6,9 @@ use super::facts::{Collector, Facts};
 use super::handover::{Disks, Follower, Handover};
 use super::other_groups::OtherGroups;
 use super::peers::{Contact, Peers};
-use super::progress::Stall;
 use super::trends::Streak;
 use super::{Effect, HostFacts, Report};
+use crate::member::progress::Stall;
 use crate::member::{self, Context, EffectTicket, Job, Notice, Ticket, members, transactions};
 use std::mem;
 use std::task::{Poll, ready};
@@ -91,14 +91,14 @@ impl Monitor {
             cx.forget(ticket);
         }
 
-        let health = &mut cx.services.health;
-        health.progress.has_ready_peer = view
+        cx.kernel.progress.has_ready_peer = view
             .members
             .iter()
             .any(|(it, contact)| it.id != own && contact.report().is_some_and(|it| it.is_ready));
-        health.group = view.check();
-        health.report = report;
-        let diagnosis = combine(&name, &health.group, self.other_groups.findings());
+        let group_health = view.check();
+        cx.services.groups.health = super::encode(&group_health);
+        cx.services.health.report = report;
+        let diagnosis = combine(&name, &group_health, self.other_groups.findings());
         publish(cx, diagnosis);
         self.send_requests(cx, &members);
     }
@@ -120,7 +120,7 @@ impl Monitor {
             sync: disk
                 .typical_sync
                 .max(disk.latest_sync)
-                .filter(|_| cx.services.health.delayed_since().is_none()),
+                .filter(|_| cx.kernel.progress.delayed_since().is_none()),
             unreachable: self.peers.unreachable(),
             round_trip: self.peers.shortest_round_trip(),
             lag: facts.load.lag.unwrap_or_default(),
@@ -148,7 +148,7 @@ impl Monitor {
         if cx.conditions.is_leader {
             transactions::submit(cx, Request::Stats { must_be_complete: false });
         }
-        if cx.services.health.progress.maybe_begin_probe() {
+        if cx.kernel.progress.maybe_begin_probe() {
             self.poll_probe(cx);
         }
     }
@@ -166,7 +166,7 @@ impl Monitor {
 
     fn poll_probe(&mut self, cx: &mut Context<'_>) {
         if cx.barrier(&mut self.probe) == Poll::Ready(Ok(())) {
-            cx.services.health.progress.on_served();
+            cx.kernel.progress.on_served();
         }
     }
 }

@@ -8,7 +8,7 @@ use super::route::SEQUENCER;
 use super::wait::{Halt, Handled, Wait, done};
 use super::{ApiError, Destination, ForwardError, HostCall, Request, Response};
 use crate::member::{
-    self, AuditResult, Call, CatchUp, Check, Effect, Needs, Policy, Rejection, Ticket, groups,
+    self, AuditResult, Call, CatchUp, Check, Effect, Needs, Policy, Rejection, Ticket, groups, standing,
 };
 use http::StatusCode;
 use std::mem;
@@ -158,18 +158,18 @@ impl HttpCall {
     /// A further group serves the keyspaces that it shares, but only the first one can check a sequencer.
     fn needs(&self, cx: &member::Context<'_>) -> Needs {
         let checks = &self.request.route.checks;
-        if checks.is_served_after_removal && groups::is_further(cx) && !groups::is_live(cx) {
+        if checks.is_served_after_removal && standing::is_further(cx) && !groups::is_live(cx) {
             return Needs::State;
         }
         let is_served_here = cx.state().keyspaces().membership().is_some_and(|it| it.is_live())
             && checks.is_in_group.is_some_and(|has_keyspaces| has_keyspaces(cx, &self.request))
             && self.request.headers.sequencer.is_none()
-            && !groups::lacks_users(cx);
+            && !standing::lacks_users(cx);
         if is_served_here { Needs::State } else { checks.needs }
     }
 
     fn is_for_first_group(&self, cx: &member::Context<'_>) -> bool {
-        groups::is_further(cx) && groups::is_live(cx) && self.needs(cx) == Needs::FirstGroup
+        standing::is_further(cx) && groups::is_live(cx) && self.needs(cx) == Needs::FirstGroup
     }
 
     /// Continues the current stage. A new attempt passes admission again, because the users may have changed.

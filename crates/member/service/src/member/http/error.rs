@@ -2,7 +2,7 @@
 
 use super::permissions::{described, refused};
 use super::{Encoded, Request};
-use crate::member::groups::GroupRejection;
+use crate::member::standing::GroupRejection;
 use crate::member::{Rejection, SpaceLimit};
 use http::StatusCode;
 use synod_api::error::{ErrorCode, ErrorDetail, ErrorResponse};

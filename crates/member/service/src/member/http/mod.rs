@@ -35,6 +35,7 @@ pub use route::Route;
 pub use routes::{Change, KeyWrite, REPORT_AGE_MAX};
 
 use super::TaskId;
+use super::quotas::Quota;
 use std::collections::BTreeSet;
 
 /// Settings of the HTTP API.
@@ -70,3 +71,11 @@ impl Http {
         !self.forwarded_changes.is_empty()
     }
 }
+
+/// The claims of all locks.
+pub(super) const CLAIMS: Quota = Quota {
+    id: 1,
+    resource: "lock claims (`leases-max`)",
+    capacity: |config| config.etcd.leases_max as u64,
+    records: |models| (models.locks.table().leases().ledger(), models.locks.table().leases().len() as u64),
+};

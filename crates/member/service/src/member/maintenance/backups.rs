@@ -12,7 +12,7 @@ const RETRY: Duration = Duration::from_secs(300);
 /// Interval at which a due backup checks if the member has a leader and has caught up.
 const READY_POLL: Duration = Duration::from_millis(500);
 
-/// Results of the scheduled backups, and of those of clients. Times count from 1970.
+/// Results of the scheduled backups. Times count from 1970.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupStats {
     /// Time of the newest verified backup, also from before this start.
@@ -21,8 +21,6 @@ pub struct BackupStats {
     pub failures: u64,
     /// Time of the last failure.
     pub last_failure: Option<Duration>,
-    /// Time at which a client last received a whole snapshot.
-    pub last_sent: Option<Duration>,
 }
 
 pub(super) struct Schedule {

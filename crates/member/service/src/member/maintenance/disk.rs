@@ -1,11 +1,11 @@
 //! The job that measures the disk and the state, and keeps this member's alarm up to date.
 //!
 //! A member is *short of space* if its disk is almost full, or if its state exceeds a quota. It reports in
-//! the log when that begins and when it ends. `space.rs` decides what follows from the alarms.
+//! the log when that begins and when it ends. The kernel decides what follows from the alarms.
 
-use super::space::{Disk, DiskLimits, Measurement};
-use super::{Effect, Records, execute};
+use super::{Effect, execute};
 use crate::alarms::Command;
+use crate::member::space::{Disk, DiskLimits, Measurement};
 use crate::member::{Context, EffectTicket, Job, Notice, SpaceLimit};
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
@@ -37,7 +37,7 @@ impl Job for DiskMonitor {
             if let Some(measured) = ready!(execute(cx, &mut self.measurement, Effect::MeasureDisk)) {
                 self.on_measured(cx, measured);
             }
-            let disk = &cx.services.maintenance.disk;
+            let disk = &cx.kernel.space.disk;
             let speedup = if disk.is_filling || disk.is_tight() { NEAR_SPEEDUP } else { 1 };
             self.due = cx.now + self.limits.interval / speedup;
         }
@@ -55,20 +55,9 @@ impl DiskMonitor {
     }
 
     fn on_measured(&mut self, cx: &mut Context<'_>, measured: Measurement) {
-        let maintenance = &mut cx.services.maintenance;
-        let before = maintenance.disk;
-        let disk = before.after(measured, &self.limits);
-        maintenance.disk = disk;
-        let reusable = cx.replica.machine().keyspaces().order_usage().total() + measured.dead_bytes;
-        maintenance.order_capacity =
-            disk.shortage().is_none().then(|| disk.room_bytes().saturating_add(reusable));
-        maintenance.follow(cx.config.id, cx.replica);
-        if maintenance.space_limit.is_some() {
-            let count = |records: Records, holder: &[String]| records.count(holder, cx.replica.machine());
-            maintenance.allowance.on_measured(cx.now, cx.config.request_timeout, measured.state_bytes, count);
-        } else {
-            maintenance.allowance.reset();
-        }
+        let before = cx.kernel.space.disk;
+        cx.on_disk_measured(measured, &self.limits);
+        let disk = cx.kernel.space.disk;
         cx.replica.set_short_of_space(disk.is_filling);
         if disk.shortage() != before.shortage() {
             cx.notify(self.describe(&disk));

@@ -1,28 +1,19 @@
 //! Background work: automatic compaction, the sweep, alarms about space, and scheduled backups.
 
-mod allowance;
 mod backups;
 mod compaction;
 mod disk;
-mod orders;
-mod space;
 mod sweep;
 
 pub use backups::BackupStats;
 pub use compaction::Retention;
-pub use space::{Disk, DiskLimits, Measurement};
 pub use sweep::StorageStatus;
 
-use super::health::Exhaustion;
+use super::space::{DiskLimits, Measurement};
 use super::tasks::Tasks;
-use super::{Context, EffectTicket, SpaceLimit};
-use crate::Machine;
-use allowance::Allowance;
-pub(super) use allowance::Records;
+use super::{Context, EffectTicket};
 use std::task::Poll;
 use std::time::Duration;
-use synod_protocols::NodeId;
-use synod_replica::Replica;
 
 /// Settings of the background work. By default there is none.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +26,6 @@ pub struct Config {
     pub sweeps: bool,
     /// Time between two scheduled backups.
     pub backup_interval: Option<Duration>,
-    /// Upgrades that are finalized without an operator.
-    pub auto_finalize: Option<super::upgrade::AutoFinalize>,
 }
 
 /// Work on the host's files.
@@ -67,29 +56,12 @@ pub enum Effect {
 /// Results of the background work.
 #[derive(Default)]
 pub struct Maintenance {
-    /// The disk at its last measurement.
-    pub disk: Disk,
     /// Results of the scheduled backups.
     pub backups: BackupStats,
-    allowance: Allowance,
-    /// Size that all orders could reach according to that measurement, in bytes. `None` during a shortage,
-    /// for which the alarms decide.
-    order_capacity: Option<u64>,
     storage: StorageStatus,
-    space_limit: Option<SpaceLimit>,
 }
 
 impl Maintenance {
-    /// Returns the limit that refuses additional data according to the last measurement, if any.
-    pub fn space_limit(&self) -> Option<SpaceLimit> {
-        self.space_limit
-    }
-
-    /// Describes the client whose sessions and locks a shortage of space refuses first, if there is one.
-    pub fn reserve_exhaustion(&self) -> Option<Exhaustion> {
-        self.space_limit.and_then(|_| self.allowance.exhaustion())
-    }
-
     /// Returns the reason why the state is not being stored, if there is one.
     pub fn stall(&self) -> Option<String> {
         sweep::describe(self.storage.stalled)
@@ -109,14 +81,6 @@ impl Maintenance {
             tasks.spawn(backups::Schedule::new(interval));
         }
         Maintenance::default()
-    }
-
-    /// Follows the alarms of all members.
-    pub(super) fn follow(&mut self, own: NodeId, replica: &Replica<Machine>) {
-        self.space_limit = self.disk.reached_limit(own, self.disk.shortage(), replica);
-        // A lasting alarm has etcd's rules, which have no exception for leases.
-        let is_lasting = !replica.machine().lasting_alarms().is_empty();
-        self.allowance.bytes = if is_lasting { 0 } else { self.disk.allowance_bytes };
     }
 }
 

@@ -70,7 +70,7 @@ impl Job for Sweep {
                 ready!(cx.until(self.due));
                 flushes = self.step(cx);
             }
-            let is_short = cx.services.maintenance.disk.is_tight();
+            let is_short = cx.kernel.space.disk.is_tight();
             let effect = |ticket| Effect::PollStorage { flushes, is_short, ticket };
             let status = ready!(execute(cx, &mut self.pending, effect));
             if status.has_flushed {
@@ -90,7 +90,7 @@ impl Sweep {
     /// Makes one step. Returns true if the state should be flushed.
     fn step(&mut self, cx: &mut Context<'_>) -> bool {
         let maintenance = &cx.services.maintenance;
-        if !maintenance.disk.can_store() || !cx.is_trusted() {
+        if !cx.kernel.space.disk.can_store() || !cx.is_trusted() {
             self.pause = Sweeper::INTERVAL;
             return false;
         }

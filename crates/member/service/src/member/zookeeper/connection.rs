@@ -70,7 +70,7 @@ impl Call for Connection {
             self.step(cx, id)?;
             end = self.send_outputs(cx, id, false);
         }
-        cx.services.activity.answered = cx.services.zookeeper.service.take_answered(id);
+        cx.services.zookeeper.answered = cx.services.zookeeper.service.take_answered(id);
         end.map(|why| Ok(member::Response::ZooKeeper(Response::Closed(why))))
     }
 

@@ -9,9 +9,9 @@ mod summary;
 
 pub use summary::Summary;
 
-use super::maintenance::Records;
 use super::quotas::{Holder, Quota};
 use super::sharing::work_of_keys;
+use super::space::Records;
 use super::tasks::Tasks;
 use super::{Call, Context, Job, Notice, SpaceLimit, TaskId, Ticket, requests};
 use bytes::Bytes;
@@ -21,8 +21,9 @@ use std::task::Poll;
 use synod_protocols::{Time, log};
 use synod_replica::ClientError;
 use synod_zookeeper::Limit;
+use synod_zookeeper::protocol::SessionId;
 use synod_zookeeper::service::{
-    Conditions, ConnectionId, Output, ReplicaRequest, Reply, Service, Token, is_ordinary,
+    Answered, Conditions, ConnectionId, Output, ReplicaRequest, Reply, Service, Token, is_ordinary,
 };
 use synod_zookeeper::space::{self, Limited};
 
@@ -30,6 +31,25 @@ use synod_zookeeper::space::{self, Limited};
 pub const WINDOW_BYTES: usize = 1 << 20;
 /// Size of requests or of unread output from which a full buffer of the member closes a connection, in bytes.
 pub const LARGE_BYTES: usize = 16 << 10;
+
+/// The sessions of all clients.
+pub(super) const SESSIONS: Quota = Quota {
+    id: 2,
+    resource: "ZooKeeper's sessions (`leases-max`)",
+    capacity: |config| config.zookeeper.limits.leases_max,
+    records: |models| (models.zookeeper.leases().ledger(), models.zookeeper.sessions().len() as u64),
+};
+
+/// The nodes that have a timer.
+pub(super) const TIMED_NODES: Quota = Quota {
+    id: 3,
+    resource: "ZooKeeper's containers and TTL nodes (`leases-max`)",
+    capacity: |config| config.zookeeper.limits.leases_max,
+    records: |models| {
+        let leases = models.zookeeper.leases();
+        (leases.ledger(), leases.len().saturating_sub(models.zookeeper.sessions().len()) as u64)
+    },
+};
 
 /// A request on ZooKeeper's port.
 #[derive(Clone, Debug)]
@@ -83,6 +103,8 @@ pub struct ZooKeeper {
     started: Option<Time>,
     /// Requests to the replica. The job gets all replies, because it must merge them with the events.
     tokens: BTreeMap<log::Ticket, (Ticket<Reply>, Token)>,
+    /// The requests that a connection has answered in the current poll, for the statistics.
+    pub(super) answered: Vec<Answered>,
 }
 
 /// The outputs that a connection's call has not taken yet. The service limits their size.
@@ -120,6 +142,7 @@ impl ZooKeeper {
             started: None,
             job: tasks.spawn(Turns::default()),
             tokens: BTreeMap::new(),
+            answered: Vec::new(),
         }
     }
 }
@@ -153,7 +176,7 @@ impl Job for Turns {
             cx.conditions.leader.is_none().then(|| self.leaderless_since.unwrap_or(cx.now));
         let conditions = Conditions {
             is_trusted: cx.is_trusted(),
-            stalled_since: self.leaderless_since.into_iter().chain(cx.services.health.delayed_since()).min(),
+            stalled_since: self.leaderless_since.into_iter().chain(cx.kernel.progress.delayed_since()).min(),
             users_revision: cx.state().users().checked(),
             version: cx.replica.version(),
         };
@@ -191,8 +214,8 @@ fn execute(cx: &mut Context<'_>, output: Output) {
             };
             let request = requests::zookeeper_service(request);
             let request = match limited {
-                Some(Limited::Session) => cx.allot(Quota::ZooKeeperSessions, &holder, request),
-                Some(Limited::TimedNode) => cx.allot(Quota::ZooKeeperTimedNodes, &holder, request),
+                Some(Limited::Session) => cx.allot(&SESSIONS, &holder, request),
+                Some(Limited::TimedNode) => cx.allot(&TIMED_NODES, &holder, request),
                 None => request,
             };
             let ticket = cx.submit_as(cx.services.zookeeper.job, request, work_of_keys(cost));
@@ -219,12 +242,18 @@ fn execute(cx: &mut Context<'_>, output: Output) {
 fn within_space(cx: &Context<'_>, holder: &Holder, request: ReplicaRequest) -> Option<ReplicaRequest> {
     match request {
         ReplicaRequest::Propose(command) if cx.space_limit().is_some() => {
-            let has_space = |growth, owner: Option<_>| {
-                cx.check_space_for(holder, growth, owner.map(Records::Ephemerals)).is_ok()
-            };
+            let has_space =
+                |growth, owner: Option<_>| cx.check_space_for(holder, growth, owner.map(ephemerals)).is_ok();
             space::admit(command, has_space).map(ReplicaRequest::Propose)
         }
         request => Some(request),
+    }
+}
+
+fn ephemerals(session: SessionId) -> Records {
+    Records::Owned {
+        owner: session.0,
+        count: |models, owner| models.zookeeper.ephemeral_count(SessionId(owner)),
     }
 }
 

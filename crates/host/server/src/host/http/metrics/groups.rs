@@ -21,12 +21,12 @@ pub(super) fn write(member: &Runtime, reports: &Reports, out: &mut Metrics) {
     out.flag(
         "synod_first_group_reachable",
         "0 if no member of the first group answers this one.",
-        !services.groups.is_first_unreachable(),
+        !crate::host::kernel(member).standing.is_first_unreachable(),
     );
     out.flag(
         "synod_users_stale",
         "1 if this member could not copy the first group's users.",
-        services.groups.lacks_users(&state),
+        crate::host::kernel(member).standing.lacks_users(&state),
     );
 
     let moving = layout.and_then(|it| it.moving.as_ref());

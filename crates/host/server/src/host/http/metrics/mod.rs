@@ -170,7 +170,7 @@ fn write_clients(member: &Runtime, out: &mut Metrics) {
 }
 
 fn write_disk_space(member: &Runtime, out: &mut Metrics) {
-    let disk = crate::host::services(member).maintenance.disk;
+    let disk = crate::host::kernel(member).space.disk;
     out.gauge(
         "synod_disk_free_bytes",
         "Free space on the file system of the data directory.",

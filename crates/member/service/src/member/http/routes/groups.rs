@@ -3,6 +3,7 @@
 use super::keyspaces;
 use super::prelude::*;
 use crate::member::groups::{self, GroupSecret};
+use crate::member::standing;
 use crate::member::transactions::{Base, ENDPOINTS_MAX};
 use std::time::Duration;
 use synod_api::groups::{
@@ -29,7 +30,7 @@ routes!(
     #[route("GET /v1/groups", Access::Admin, leader_only, linearizable, after_removal)]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Layout> {
         // A removed group shows its last layout, so that its own clients learn of the removal.
-        if groups::is_further(cx) {
+        if standing::is_further(cx) {
             return done(describe(cx, &[]));
         }
         cx.coordinate(requests::reports()).map(|cx, reports| Ok(describe(cx, &reports?)))

@@ -79,8 +79,8 @@ routes!(
                 CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))),
             );
             if let Some((_, failure)) = checks.iter_mut().find(|(name, _)| *name == "linearizable_read") {
-                let suspension = cx.services.groups.suspension(cx.state()).map(|why| why.to_string());
-                *failure = suspension.or(cx.services.health.stall()).or(failure.take());
+                let suspension = cx.kernel.standing.suspension(cx.state()).map(|why| why.to_string());
+                *failure = suspension.or(cx.kernel.progress.describe_stall()).or(failure.take());
             }
             checks.push(("state_storage", facts.stall));
             checks.push(("keyspaces", cx.services.weak.host().missing_data()));
@@ -137,7 +137,9 @@ fn problem(cx: &Context<'_, '_>, facts: HealthFacts) -> Option<String> {
         _ if is_local && (is_excluded || reads_locally(facts.readiness)) => None,
         // An alarm hides these problems.
         true if cx.conditions.leader.is_none() => Some(Readiness::NoLeader.to_string()),
-        true => cx.services.health.stall().or(facts.stall).or(cx.services.weak.host().missing_data()),
+        true => {
+            cx.kernel.progress.describe_stall().or(facts.stall).or(cx.services.weak.host().missing_data())
+        }
         false => facts.problem,
     }
 }

@@ -5,11 +5,11 @@
 
 use super::prelude::*;
 use super::sagas::parse_wait;
+use crate::member::http::CLAIMS;
 use crate::member::http::context::parse_sequencer;
 use crate::member::http::error::no_space;
 use crate::member::http::lock_waiters::wait_for;
-use crate::member::maintenance::Records;
-use crate::member::quotas::Quota;
+use crate::member::space::Records;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use std::mem;
@@ -94,7 +94,7 @@ routes!(
         }
         let value_bytes = claim.value.as_ref().map_or(0, Bytes::len);
         let growth = Growth::of_record(claim.lock.len() + claim.label.len() + value_bytes);
-        cx.check_space_for(&cx.holder(), growth, Some(Records::Claims)).map_err(no_space)?;
+        cx.check_space_for(&cx.holder(), growth, Some(Records::Of(&CLAIMS))).map_err(no_space)?;
 
         propose(cx, &Command::Claim { claim, queues: body.queue })?.then(|cx, status| {
             let status = status.ok_or(Refusal::Unknown)?;
@@ -294,7 +294,7 @@ fn propose(cx: &mut Context<'_, '_>, command: &Command) -> Handled<Option<Status
     let trial = Wait::new(move |cx| cx.measure(|cx| cx.state().locks().waiting(&lock, Owner(0), 1)).map(Ok));
     trial.then(move |cx, measured| {
         if is_claim {
-            request = cx.allot(Quota::Claims, &cx.holder(), request);
+            request = cx.allot(&CLAIMS, &cx.holder(), request);
         }
         let id = cx.id();
         let ticket = cx.submit_as(id, request, measured.work);

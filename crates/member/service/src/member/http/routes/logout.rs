@@ -16,7 +16,7 @@ routes!(
             _ => return done(LoggedOut { had_token: false }),
         };
         let now = cx.now;
-        let turn = cx.services.logins.schedule_change(now, &token.user);
+        let turn = cx.kernel.logins.schedule_change(now, &token.user);
         Wait::new(move |cx| cx.until(turn).map(Ok)).then(move |cx, ()| {
             let entry = synod_etcd::logout_entry(&token);
             cx.ask_replica(requests::store(entry)).map(|_, _| Ok(LoggedOut { had_token: true }))

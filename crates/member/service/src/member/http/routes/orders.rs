@@ -8,6 +8,7 @@ use super::prelude::*;
 use super::transactions::describe_outcome;
 use crate::member::http::permissions::Keys;
 use crate::member::http::request::digest;
+use crate::member::transactions::order_room;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -163,7 +164,7 @@ pub(super) fn for_label(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -> O
 
 /// Refuses a new order if the user's orders have used up their share of the disk.
 pub(super) fn require_room(cx: &Context<'_, '_>, order: Option<&OrderRequest>) -> Result<(), ApiError> {
-    if order.is_none() || cx.has_room_for_order(cx.user()) {
+    if order.is_none() || order_room::has_room_for_one(cx, cx.user()) {
         return Ok(());
     }
     let why = "this user's orders have used up their share of the disk, so nothing was done: ask an \

@@ -3,7 +3,7 @@
 use super::prelude::*;
 use super::transactions::parse_id;
 use crate::member::Needs;
-use crate::member::groups::{GroupRejection, suspension};
+use crate::member::standing::{GroupRejection, suspension};
 use synod_api::recovery::{self as api, AffectedKey, AffectedTransaction, DecideTransaction, RecoveryState};
 use synod_api::transactions::Decision;
 use synod_keyspaces::transactions::participant_name;

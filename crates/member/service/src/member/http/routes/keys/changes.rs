@@ -31,7 +31,7 @@ pub(super) fn wait_for(cx: &mut Context<'_, '_>, target: &Target, watched: Watch
     }
 
     // A stalled member may see no changes although it knows a leader, for example after its removal.
-    let was_stalled = cx.services.health.is_stalled();
+    let was_stalled = cx.kernel.progress.is_stalled();
     let deadline = cx.end_of_wait(if was_stalled { wait.min(cx.config.request_timeout) } else { wait });
     // A member without a leader sees no changes. Its read fails, so that the client tries another one.
     let leader = cx.conditions.leader;
@@ -41,7 +41,7 @@ pub(super) fn wait_for(cx: &mut Context<'_, '_>, target: &Target, watched: Watch
     watches::begin(cx, watched)?;
     Ok(Wait::new(move |cx| {
         let is_current = cx.conditions.leader == leader && !cx.conditions.is_draining;
-        let has_stalled = cx.services.health.is_stalled() && !was_stalled;
+        let has_stalled = cx.kernel.progress.is_stalled() && !was_stalled;
         let is_quiet = is_current && !has_stalled && watches::is_waiting(cx);
         if is_quiet {
             cx.wake_on_leader_change();

@@ -7,9 +7,8 @@
 //! added more than the whole state has grown in the meantime, nor more [`Records`] than it still has. For
 //! other writes nobody records whose data is deleted, so they may be charged with the growth of others.
 
-use crate::Machine;
-use crate::member::health::{Exhaustion, Unit};
-use crate::member::quotas::{Holder, Quota, Shared};
+use crate::Models;
+use crate::member::quotas::{Exhaustion, Holder, Quota, Shared, Unit};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::mem;
@@ -17,18 +16,21 @@ use std::time::Duration;
 use synod_protocols::Time;
 use synod_replica::disk_space::Growth;
 use synod_replica::holdings::Holdings;
-use synod_zookeeper::protocol::SessionId;
 
 /// Maximum number of holders with settled writes. Beyond it, small ones count only at wider levels.
 const HOLDERS_MAX: usize = 16_384;
 
 /// A kind of records whose number the state knows for each holder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::member) enum Records {
-    EtcdLeases,
-    Claims,
-    Ephemerals(SessionId),
+#[derive(Clone, Copy)]
+pub(crate) enum Records {
+    /// Those of a quota.
+    Of(&'static Quota),
+    /// Those that belong to a lease, with the function that counts them.
+    Owned { owner: i64, count: fn(&Models, i64) -> u64 },
 }
+
+/// The id of a quota, or else an owner.
+type RecordsId = Result<u8, i64>;
 
 #[derive(Default)]
 pub(super) struct Allowance {
@@ -50,11 +52,11 @@ struct Spent {
     /// The earlier ones, as far as the state has grown with them.
     settled: Holdings,
     /// Those that have created [`Records`], for each holder. They are in none of the periods.
-    records: BTreeMap<(Vec<String>, Records), Created>,
+    records: BTreeMap<(Vec<String>, RecordsId), Created>,
 }
 
-#[derive(Default)]
 struct Created {
+    kind: Records,
     bytes: u64,
     largest_bytes: u64,
     /// Number of periods that have ended since the last write. After two, all writes have been applied.
@@ -72,14 +74,18 @@ struct Shortage {
 
 impl Records {
     /// Returns the number that a holder has now.
-    pub(super) fn count(self, holder: &[String], state: &Machine) -> u64 {
-        let models = state.models();
-        let (leases, quota) = match self {
-            Records::EtcdLeases => (models.store.leases(), Quota::EtcdLeases),
-            Records::Claims => (models.locks.table().leases(), Quota::Claims),
-            Records::Ephemerals(session) => return models.zookeeper.ephemeral_count(session),
-        };
-        leases.ledger().holdings(quota as u8).levels(holder)[holder.len()]
+    pub(super) fn count(self, holder: &[String], models: &Models) -> u64 {
+        match self {
+            Records::Of(quota) => (quota.records)(models).0.holdings(quota.id).levels(holder)[holder.len()],
+            Records::Owned { owner, count } => count(models, owner),
+        }
+    }
+
+    fn id(self) -> RecordsId {
+        match self {
+            Records::Of(quota) => Ok(quota.id),
+            Records::Owned { owner, .. } => Err(owner),
+        }
     }
 }
 
@@ -95,8 +101,9 @@ impl Allowance {
         }
 
         spent.all.add(&holder, bytes);
-        if let Some(records) = records {
-            let created = spent.records.entry((holder, records)).or_default();
+        if let Some(kind) = records {
+            let none = Created { kind, bytes: 0, largest_bytes: 0, idle_periods: 0 };
+            let created = spent.records.entry((holder, kind.id())).or_insert(none);
             created.bytes += bytes;
             created.largest_bytes = created.largest_bytes.max(bytes);
             created.idle_periods = 0;
@@ -136,9 +143,9 @@ impl Allowance {
             applied.cap(state_bytes.saturating_sub(shortage.previous_bytes));
             settled.add_all(applied);
             settled.forget_small(HOLDERS_MAX);
-            records.retain(|(holder, kind), created| {
+            records.retain(|(holder, _), created| {
                 created.idle_periods = created.idle_periods.saturating_add(1);
-                created.idle_periods < 2 || count(*kind, holder) > 0
+                created.idle_periods < 2 || count(created.kind, holder) > 0
             });
             shortage.previous_bytes = mem::replace(&mut shortage.current_bytes, state_bytes);
             shortage.period_ends = now + period;
@@ -150,8 +157,8 @@ impl Allowance {
             part.cap(grown);
         }
         *all = settled.clone();
-        for ((holder, kind), created) in records {
-            all.add(holder, created.bytes.min(count(*kind, holder) * created.largest_bytes));
+        for ((holder, _), created) in records {
+            all.add(holder, created.bytes.min(count(created.kind, holder) * created.largest_bytes));
         }
         all.cap(grown);
         all.add_all(previous.clone());

@@ -16,7 +16,6 @@ use super::sharing::work_of_keys;
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
-use synod_etcd::CommandLimits;
 use synod_replica::model::Reads;
 
 /// Number of entries that a long step may visit for each key of `txn-keys-max`: the key, its value, and a
@@ -24,7 +23,7 @@ use synod_replica::model::Reads;
 const ENTRIES_PER_KEY: u64 = 3;
 /// Maximum number of long steps. Each gets further in a used queue, because the state engine jumps over the
 /// runs of deleted keys that it has seen.
-pub(super) const LONG_STEPS_MAX: u64 = 4;
+pub(crate) const LONG_STEPS_MAX: u64 = 4;
 
 /// Size that a transaction may read beyond what its trial has seen, in bytes. A trial skips a few values.
 const SLACK_BYTES: u64 = 4 << 20;
@@ -35,13 +34,13 @@ const HELD_BYTES_MIN: u64 = 2 << 20;
 
 /// The limits in the entry of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bound {
+pub(crate) struct Bound {
     pub keys: u64,
     pub bytes: u64,
 }
 
 /// The end of a trial.
-pub(super) struct Measured<T> {
+pub(crate) struct Measured<T> {
     /// `None` if it has visited too many entries.
     pub result: Option<T>,
     /// Work of its reads.
@@ -52,38 +51,36 @@ pub(super) struct Measured<T> {
 
 impl Bound {
     /// Returns these limits, lowered to about twice what this work pays for.
-    pub(super) fn within(self, work: Duration) -> Bound {
+    pub(crate) fn within(self, work: Duration) -> Bound {
         let keys = 2 * keys_of(work);
         Bound { keys: keys.min(self.keys), bytes: (SLACK_BYTES + (keys << 10)).min(self.bytes) }
     }
 
     /// Returns the memory to hold for the result of a transaction with this work, in bytes. It cannot wait
     /// for room once it is proposed.
-    pub(super) fn result_bytes(self, work: Duration) -> usize {
+    pub(crate) fn result_bytes(self, work: Duration) -> usize {
         if keys_of(work) << 10 < HELD_BYTES_MIN { 0 } else { self.within(work).bytes as usize }
     }
 
     /// Returns the work of a transaction that reaches these limits.
-    pub(super) fn work(self) -> Duration {
+    pub(crate) fn work(self) -> Duration {
         work_of_keys(self.keys + (self.bytes >> 10))
     }
 }
 
 impl Context<'_> {
     /// Returns the number of entries that one long step of a trial may visit.
-    pub(super) fn long_trial_entries(&self) -> u64 {
-        // A lower limit is meant for transactions, and must not refuse what other requests need.
-        ENTRIES_PER_KEY
-            * self.config.etcd.command_limits.txn_cost_max.max(CommandLimits::default().txn_cost_max)
+    pub(crate) fn long_trial_entries(&self) -> u64 {
+        ENTRIES_PER_KEY * self.kernel.trial_keys
     }
 
     /// Runs a read if it is as short as the first attempt of a trial, and finds its data in the caches.
-    pub(super) fn if_short<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    pub(crate) fn if_short<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.state().map().clone().if_short(|| read(self))
     }
 
     /// Runs a trial, which [must only read](synod_replica::model::SharedMap::measure).
-    pub(super) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Self) -> T) -> Poll<Measured<T>> {
+    pub(crate) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Self) -> T) -> Poll<Measured<T>> {
         let long = Reads { entries: self.long_trial_entries(), bytes: u64::MAX };
         let map = self.state().map().clone();
         loop {

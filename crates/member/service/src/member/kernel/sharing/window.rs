@@ -28,7 +28,7 @@ const COPIES: u32 = 4;
 /// Size below which the window does not shrink, so that a slow log still syncs several commands at once.
 const SIZE_MIN: Duration = COMMAND_WORK.saturating_mul(16);
 
-pub(in crate::member) struct Window {
+pub(crate) struct Window {
     size: Duration,
     size_max: Duration,
     request_timeout: Duration,
@@ -58,7 +58,7 @@ struct Proposed {
 }
 
 /// A client's command.
-pub(in crate::member) struct Proposal {
+pub(crate) struct Proposal {
     pub ticket: Ticket,
     /// `None` if the call only wants a turn.
     pub request: Option<Request<Query>>,
@@ -70,13 +70,13 @@ pub(in crate::member) struct Proposal {
 
 impl Proposal {
     /// Returns the estimated work of a command that visits few keys.
-    pub(in crate::member) fn work_of(command: &Bytes) -> Duration {
+    pub(crate) fn work_of(command: &Bytes) -> Duration {
         COMMAND_WORK + work_of_bytes(command.len()) * COPIES
     }
 }
 
 impl Window {
-    pub(in crate::member) fn new(size_max: Duration, request_timeout: Duration) -> Window {
+    pub(crate) fn new(size_max: Duration, request_timeout: Duration) -> Window {
         Window {
             size: size_max,
             size_max,
@@ -93,12 +93,7 @@ impl Window {
     }
 
     /// Returns the command if it may be proposed at once. Otherwise it waits.
-    pub(in crate::member) fn offer(
-        &mut self,
-        account: &Account,
-        task: TaskId,
-        proposal: Proposal,
-    ) -> Option<Proposal> {
+    pub(crate) fn offer(&mut self, account: &Account, task: TaskId, proposal: Proposal) -> Option<Proposal> {
         if self.used < self.size && self.turns.is_empty() {
             return Some(self.admit(proposal));
         }
@@ -108,7 +103,7 @@ impl Window {
     }
 
     /// Takes the next command whose wait is over. It is an error if it has expired, and must not be proposed.
-    pub(in crate::member) fn pop(&mut self, now: Time) -> Option<(TaskId, Result<Proposal, Ticket>)> {
+    pub(crate) fn pop(&mut self, now: Time) -> Option<(TaskId, Result<Proposal, Ticket>)> {
         while self.used + self.granted < self.size {
             let (account, task) = self.turns.pop()?;
             let Some(proposal) = self.take(task) else { continue };
@@ -125,13 +120,13 @@ impl Window {
     }
 
     /// Counts a command that was proposed, until its reply.
-    pub(in crate::member) fn occupy(&mut self, ticket: Ticket, work: Duration) {
+    pub(crate) fn occupy(&mut self, ticket: Ticket, work: Duration) {
         self.used += work;
         self.proposed.insert(ticket, Proposed { work, at: self.now, backlog: self.used });
     }
 
     /// Forgets the turns of the last run. Their calls use them first in this one.
-    pub(in crate::member) fn begin_run(&mut self, now: Time) {
+    pub(crate) fn begin_run(&mut self, now: Time) {
         self.now = now;
         self.granted = Duration::ZERO;
         if let Some((command, latency)) = self.sample.take() {
@@ -140,12 +135,12 @@ impl Window {
     }
 
     /// Returns the time at which a call's oldest waiting command expires.
-    pub(in crate::member) fn expiry(&self, task: TaskId) -> Option<Time> {
+    pub(crate) fn expiry(&self, task: TaskId) -> Option<Time> {
         Some(self.waiting.get(&task)?.front()?.expires)
     }
 
     /// Removes a call's oldest waiting command.
-    pub(in crate::member) fn take(&mut self, task: TaskId) -> Option<Proposal> {
+    pub(crate) fn take(&mut self, task: TaskId) -> Option<Proposal> {
         let commands = self.waiting.get_mut(&task)?;
         let oldest = commands.pop_front();
         if commands.is_empty() {
@@ -155,7 +150,7 @@ impl Window {
     }
 
     /// Frees the room of a command. `was_in_log` is false if the replica has refused it.
-    pub(in crate::member) fn on_reply(&mut self, ticket: Ticket, was_in_log: bool) {
+    pub(crate) fn on_reply(&mut self, ticket: Ticket, was_in_log: bool) {
         let Some(proposed) = self.proposed.remove(&ticket) else { return };
         self.used -= proposed.work;
         if was_in_log {

@@ -4,13 +4,13 @@
 //! [rule](has_room) as for memory. The member puts the limits that follow from it into the log entry, and the
 //! data model's [ledger](synod_replica::holdings) enforces them.
 
-use super::Context;
-use super::health::{Exhaustion, Unit};
-use super::requests::ToReplica;
 use super::sharing::{Client, Host, has_room};
+use super::tickets::ToReplica;
+use super::{Config, Context};
+use crate::Models;
 use std::sync::Arc;
 use synod_replica::Request;
-use synod_replica::holdings::{Allotment, Holdings};
+use synod_replica::holdings::{Allotment, Holdings, Ledger};
 
 /// Number of levels of a user: everybody, all users, that user, and its host.
 const LEVELS_MAX: usize = 4;
@@ -21,20 +21,46 @@ const RESERVE_DIVISOR: u64 = 8;
 /// finding begins before the refusals, and does not flap while records come and go.
 const WARNING_MARGIN_DIVISOR: u64 = 10;
 
-/// A kind of limited record. Each has a capacity of its own. The numbers are stored.
+/// A kind of limited record, which an API declares. Each has a capacity of its own.
+pub(crate) struct Quota {
+    /// Number under which the ledger stores the holders.
+    pub id: u8,
+    /// Description for operators, with the option that sets the capacity.
+    pub resource: &'static str,
+    pub capacity: fn(&Config) -> u64,
+    /// Returns the ledger, and the number of records.
+    pub records: fn(&Models) -> (&Ledger, u64),
+}
+
+/// A shared resource whose largest holder has used up its share.
+#[derive(Clone, Debug)]
+pub struct Exhaustion {
+    /// Description of the resource, with the option that sets its capacity.
+    pub resource: &'static str,
+    /// Unit of the amounts.
+    pub unit: Unit,
+    /// Description of the holder, such as "host 10.0.0.7".
+    pub holder: String,
+    /// Amount that it holds.
+    pub held: u64,
+    /// Amount that all clients share.
+    pub capacity: u64,
+    /// True if nothing is left for other clients either.
+    pub is_full: bool,
+}
+
+/// Unit of a shared resource.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Quota {
-    EtcdLeases = 0,
-    Claims = 1,
-    ZooKeeperSessions = 2,
-    ZooKeeperTimedNodes = 3,
-    ConsulSessions = 4,
-    ConsulLocks = 5,
+pub enum Unit {
+    /// A number of leases, connections or the like.
+    Records,
+    /// A size.
+    Bytes,
 }
 
 /// The client for which a record counts. It has no connection, because the record outlives that.
 #[derive(Clone, Debug)]
-pub(super) enum Holder {
+pub(crate) enum Holder {
     /// A client of a cluster without users.
     Host(Host),
     /// A client that has not logged in.
@@ -43,7 +69,7 @@ pub(super) enum Holder {
 }
 
 /// An amount that holders share.
-pub(super) struct Shared<'a> {
+pub(crate) struct Shared<'a> {
     /// Description for operators, with the option that sets the capacity.
     pub resource: &'static str,
     pub unit: Unit,
@@ -55,7 +81,7 @@ pub(super) struct Shared<'a> {
 
 impl Context<'_> {
     /// Returns the holder of the records that this call creates.
-    pub(super) fn holder(&self) -> Holder {
+    pub(crate) fn holder(&self) -> Holder {
         let host = self.caller().host();
         match self.client() {
             _ if !self.state().users().is_enabled() => Holder::Host(host),
@@ -65,67 +91,38 @@ impl Context<'_> {
     }
 
     /// Adds the limits of a holder to a command that may create records of a quota.
-    pub(super) fn allot<T>(&self, quota: Quota, holder: &Holder, mut request: ToReplica<T>) -> ToReplica<T> {
+    pub(crate) fn allot<T>(&self, quota: &Quota, holder: &Holder, mut request: ToReplica<T>) -> ToReplica<T> {
         if let Request::Command(command) | Request::UntimedCommand(command) = &mut request.request {
             let holder = holder.names();
             let limits = self.shared(quota).limits(&holder);
-            *command = Allotment { resource: quota as u8, holder, limits }.to_log(command);
+            *command = Allotment { resource: quota.id, holder, limits }.to_log(command);
         }
         request
     }
 
-    /// Returns the quotas whose largest holder has used up its share.
-    pub(super) fn exhausted_quotas(&self) -> Vec<Exhaustion> {
-        use Quota::*;
-        let quotas =
-            [EtcdLeases, Claims, ZooKeeperSessions, ZooKeeperTimedNodes, ConsulSessions, ConsulLocks];
-        quotas.into_iter().filter_map(|quota| self.shared(quota).exhaustion()).collect()
-    }
-
-    fn shared(&self, quota: Quota) -> Shared<'_> {
-        let models = self.state().models();
-        let etcd = models.store.leases();
-        let claims = models.locks.table().leases();
-        let zookeeper = models.zookeeper.leases();
-        let sessions = models.zookeeper.sessions().len() as u64;
-        let consul = models.consul.table().leases();
-        let consul_counts = models.consul.counts();
-        let consul_max = self.config.consul.limits.count_max;
-        let leases_max = self.config.etcd.leases_max as u64;
-        let zookeeper_max = self.config.zookeeper.limits.leases_max;
-
-        let (resource, capacity, leases, count) = match quota {
-            Quota::EtcdLeases => ("etcd's leases (`leases-max`)", leases_max, etcd, etcd.len() as u64),
-            Quota::Claims => ("lock claims (`leases-max`)", leases_max, claims, claims.len() as u64),
-            Quota::ZooKeeperSessions => {
-                ("ZooKeeper's sessions (`leases-max`)", zookeeper_max, zookeeper, sessions)
-            }
-            Quota::ZooKeeperTimedNodes => (
-                "ZooKeeper's containers and TTL nodes (`leases-max`)",
-                zookeeper_max,
-                zookeeper,
-                (zookeeper.len() as u64).saturating_sub(sessions),
-            ),
-            Quota::ConsulSessions => {
-                ("Consul's sessions (`consul-records-max`)", consul_max, consul, consul_counts.sessions)
-            }
-            Quota::ConsulLocks => {
-                ("Consul's locks (`consul-records-max`)", consul_max, consul, consul_counts.locks)
-            }
-        };
-        let holdings = leases.ledger().holdings(quota as u8);
-        Shared { resource, unit: Unit::Records, capacity, holdings, used: count.max(holdings.total()) }
+    /// Returns the current state of a quota.
+    pub(crate) fn shared(&self, quota: &Quota) -> Shared<'_> {
+        let (ledger, count) = (quota.records)(self.state().models());
+        let holdings = ledger.holdings(quota.id);
+        let capacity = (quota.capacity)(self.config);
+        Shared {
+            resource: quota.resource,
+            unit: Unit::Records,
+            capacity,
+            holdings,
+            used: count.max(holdings.total()),
+        }
     }
 }
 
 impl Shared<'_> {
     /// True if a holder may take this amount.
-    pub(super) fn has_room(&self, holder: &[String], wanted: u64) -> bool {
+    pub(crate) fn has_room(&self, holder: &[String], wanted: u64) -> bool {
         self.permits(&self.levels(holder), wanted)
     }
 
     /// Describes the largest holder, if it has almost no room left.
-    pub(super) fn exhaustion(&self) -> Option<Exhaustion> {
+    pub(crate) fn exhaustion(&self) -> Option<Exhaustion> {
         let margin = |amount: u64| amount / WARNING_MARGIN_DIVISOR + 1;
         // Most of the time there would be room even if one holder had everything, which saves the search.
         if self.used == 0 || self.permits(&[self.used; LEVELS_MAX], margin(self.used)) {
@@ -191,7 +188,7 @@ impl Shared<'_> {
 
 impl Holder {
     /// Returns its levels from wide to narrow. The names are stored with each record, so they are short.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         match self {
             Holder::Host(host) => vec![host.to_string()],
             Holder::Stranger(host) => vec!["s".to_owned(), host.to_string()],

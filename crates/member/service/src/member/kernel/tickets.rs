@@ -4,15 +4,21 @@
 //! coordinator have one enum for all of their replies. So each request to them is created together with the
 //! [`Selector`] of its variant, in `requests.rs`.
 
-use crate::Machine;
+use crate::{Machine, Query};
 use std::any::{Any, type_name};
 use std::fmt;
 use std::marker::PhantomData;
 use synod_protocols::log;
-use synod_replica::{ClientError, Outcome};
+use synod_replica::{ClientError, Outcome, Request};
+
+/// A request to the replica that yields a `T`, unless it fails.
+pub(crate) struct ToReplica<T> {
+    pub request: Request<Query>,
+    pub selector: Selector<Outcome<Machine>, T>,
+}
 
 /// A request to the replica that is in progress, and yields a `T` unless it fails.
-pub(super) struct Ticket<T = ()> {
+pub(crate) struct Ticket<T = ()> {
     pub id: log::Ticket,
     pub selector: Selector<Outcome<Machine>, T>,
 }
@@ -52,9 +58,21 @@ pub fn select<R, T>(reply: R, selector: Selector<R, T>) -> T {
     selector(reply).unwrap_or_else(|| unreachable!("the reply to this request is a {}", type_name::<T>()))
 }
 
+/// A plain request is for a task that needs to know only whether it has succeeded.
+impl From<Request<Query>> for ToReplica<()> {
+    fn from(request: Request<Query>) -> Self {
+        ToReplica { request, selector: |_| Some(()) }
+    }
+}
+
+/// Waits until this member has applied all writes that were acknowledged before.
+pub(crate) fn barrier() -> ToReplica<()> {
+    Request::Read(Query::Reached).into()
+}
+
 impl<T> Ticket<T> {
     /// Returns the result in the replica's reply to this request.
-    pub(super) fn result(self, outcome: Outcome<Machine>) -> Result<T, ClientError> {
+    pub(crate) fn result(self, outcome: Outcome<Machine>) -> Result<T, ClientError> {
         match outcome {
             Outcome::Failed(error) => Err(error),
             outcome => Ok(select(outcome, self.selector)),
@@ -63,7 +81,7 @@ impl<T> Ticket<T> {
 }
 
 impl<T> EffectTicket<T> {
-    pub(super) fn new(id: log::Ticket) -> Self {
+    pub(crate) fn new(id: log::Ticket) -> Self {
         EffectTicket { id, result: PhantomData }
     }
 
@@ -91,7 +109,7 @@ impl Completion {
         self.result.downcast_ref()
     }
 
-    pub(super) fn into_result<T: 'static>(self) -> T {
+    pub(crate) fn into_result<T: 'static>(self) -> T {
         select(self.result, |result| result.downcast().ok().map(|result| *result))
     }
 }

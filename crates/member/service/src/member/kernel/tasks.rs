@@ -9,7 +9,7 @@ mod proposals;
 mod readers;
 mod waits;
 
-use super::admission::{Denial, Guarded};
+use super::admission::Denial;
 use super::reads::Fetches;
 use super::sharing::{self, Account, FairQueue, Place, Record, RoomWaiters, Share, Window};
 use super::{AuditResult, Caller, Completion, Environment, FIRST_TICKET, Job, Message, Outbox, TaskId};
@@ -36,7 +36,7 @@ const LARGE_RESULT_BYTES: usize = 16 << 10;
 /// Id of the first job.
 const FIRST_JOB: u64 = 1 << 63;
 
-pub(super) struct Tasks {
+pub(crate) struct Tasks {
     entries: BTreeMap<TaskId, Entry>,
     jobs_spawned: u64,
     /// Receivers of replies and completions.
@@ -87,7 +87,7 @@ struct Entry {
 }
 
 /// The reason for a poll, with the account that pays for it.
-pub(super) enum Turn {
+pub(crate) enum Turn {
     Urgent,
     Short(Account),
     Long(Account),
@@ -97,7 +97,7 @@ pub(super) enum Turn {
 
 /// Position of a woken call.
 #[derive(Clone, Copy)]
-pub(super) enum Priority {
+pub(crate) enum Priority {
     Normal,
     /// Before the new calls of its connection.
     Resumed,
@@ -105,20 +105,15 @@ pub(super) enum Priority {
     Urgent,
 }
 
-pub(super) struct Task {
-    pub work: Work,
+pub(crate) struct Task<J: ?Sized = dyn Job> {
     pub state: TaskState,
-}
-
-#[expect(clippy::large_enum_variant, reason = "most tasks are calls")]
-pub(super) enum Work {
-    Call(Guarded),
-    Job(Box<dyn Job>),
+    /// A job, or a call behind its admission.
+    pub work: J,
 }
 
 /// A task's client, and the inputs that it has not taken yet.
 #[derive(Default)]
-pub(super) struct TaskState {
+pub(crate) struct TaskState {
     pub id: TaskId,
     pub caller: Caller,
     pub login: Login,
@@ -166,20 +161,20 @@ enum Permit {
 /// The interface for services.
 impl Tasks {
     /// Starts a job.
-    pub(super) fn spawn(&mut self, job: impl Job + 'static) -> TaskId {
+    pub(crate) fn spawn(&mut self, job: impl Job + 'static) -> TaskId {
         let id = TaskId(FIRST_JOB + self.jobs_spawned);
         self.jobs_spawned += 1;
-        self.insert(TaskState { id, ..TaskState::default() }, Work::Job(Box::new(job)));
+        self.insert(TaskState { id, ..TaskState::default() }, job);
         id
     }
 
     /// Polls a job in this run, or a call in its next turn. Does nothing if the task has ended.
-    pub(super) fn wake(&mut self, id: TaskId) {
+    pub(crate) fn wake(&mut self, id: TaskId) {
         self.deliver(id, Priority::Normal, |_| {});
     }
 
     /// Polls a task in one of the next runs. Use this to wake many tasks.
-    pub(super) fn defer(&mut self, id: TaskId) {
+    pub(crate) fn defer(&mut self, id: TaskId) {
         if self.entries.get_mut(&id).is_some_and(|entry| !mem::replace(&mut entry.is_deferred, true)) {
             self.deferred.push(id);
         }
@@ -188,7 +183,7 @@ impl Tasks {
 
 /// The interface for the member.
 impl Tasks {
-    pub(super) fn new(config: sharing::Config, request_timeout: Duration) -> Tasks {
+    pub(crate) fn new(config: sharing::Config, request_timeout: Duration) -> Tasks {
         Tasks {
             entries: BTreeMap::new(),
             jobs_spawned: 0,
@@ -209,24 +204,24 @@ impl Tasks {
         }
     }
 
-    pub(super) fn begin_run(&mut self, now: Time) {
+    pub(crate) fn begin_run(&mut self, now: Time) {
         self.run = Run { now, ..Run::default() };
         self.window.begin_run(now);
     }
 
-    pub(super) fn insert_call(
+    pub(crate) fn insert_call(
         &mut self,
         id: TaskId,
         caller: Caller,
         share: Share,
         account: Account,
-        call: Guarded,
+        call: impl Job + 'static,
     ) {
-        self.insert(TaskState { id, caller, share, account, ..TaskState::default() }, Work::Call(call));
+        self.insert(TaskState { id, caller, share, account, ..TaskState::default() }, call);
     }
 
     /// Gives a task an input, and wakes it.
-    pub(super) fn deliver(&mut self, id: TaskId, priority: Priority, input: impl FnOnce(&mut TaskState)) {
+    pub(crate) fn deliver(&mut self, id: TaskId, priority: Priority, input: impl FnOnce(&mut TaskState)) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if let Some(task) = &mut entry.task {
             input(&mut task.state);
@@ -241,7 +236,7 @@ impl Tasks {
         entry.ready_since.get_or_insert(self.run.now);
     }
 
-    pub(super) fn on_reply(&mut self, reply: Reply<Machine>) {
+    pub(crate) fn on_reply(&mut self, reply: Reply<Machine>) {
         let was_in_log =
             matches!(reply.outcome, Outcome::Applied { .. } | Outcome::Failed(ClientError::Timeout));
         self.window.on_reply(reply.ticket, was_in_log);
@@ -255,7 +250,7 @@ impl Tasks {
         self.deliver(id, priority, |task| task.replies.push_back(reply));
     }
 
-    pub(super) fn on_completed(&mut self, completion: Completion) {
+    pub(crate) fn on_completed(&mut self, completion: Completion) {
         let ticket = completion.id();
         let work = self.readers.end(self.run.now, ticket);
         if let Some(id) = self.tickets.remove(&ticket) {
@@ -266,24 +261,24 @@ impl Tasks {
         }
     }
 
-    pub(super) fn on_leader_change(&mut self) {
+    pub(crate) fn on_leader_change(&mut self) {
         self.waits.take_leader_followers().into_iter().for_each(|id| self.wake_in_turn(id));
     }
 
     /// Polls all tasks in this run, so that none misses a quarantine or the stop. That ignores the shares, so
     /// it is only for events that make the calls fail, which takes little work.
-    pub(super) fn wake_all(&mut self) {
+    pub(crate) fn wake_all(&mut self) {
         for id in Vec::from_iter(self.entries.keys().copied()) {
             self.deliver(id, Priority::Urgent, |_| {});
         }
     }
 
-    pub(super) fn defer_all(&mut self) {
+    pub(crate) fn defer_all(&mut self) {
         Vec::from_iter(self.entries.keys().copied()).into_iter().for_each(|id| self.wake_in_turn(id));
     }
 
     /// Wakes the tasks whose wait is over.
-    pub(super) fn wake_due(&mut self, applied: Index, env: &dyn Environment) {
+    pub(crate) fn wake_due(&mut self, applied: Index, env: &dyn Environment) {
         let now = self.run.now;
         while let Some(id) = self.waits.pop_run_follower() {
             if let Some(entry) = self.entries.get_mut(&id) {
@@ -309,7 +304,7 @@ impl Tasks {
     }
 
     /// Takes the next task to poll. The member then charges it, and puts it back or removes it.
-    pub(super) fn take_ready(&mut self) -> Option<(Box<Task>, Turn)> {
+    pub(crate) fn take_ready(&mut self) -> Option<(Box<Task>, Turn)> {
         loop {
             let (id, turn) = self.next_turn()?;
             let Some(Entry { task: Some(task), ready_since, is_deferred, .. }) = self.entries.get_mut(&id)
@@ -332,7 +327,7 @@ impl Tasks {
     }
 
     /// Charges a task for its poll, which has taken the time `measured`.
-    pub(super) fn charge(&mut self, task: &mut TaskState, turn: Turn, measured: Duration) {
+    pub(crate) fn charge(&mut self, task: &mut TaskState, turn: Turn, measured: Duration) {
         let work = measured.max(POLL_WORK) + mem::take(&mut task.charged);
         task.record.work += work;
         match turn {
@@ -364,7 +359,7 @@ impl Tasks {
         }
     }
 
-    pub(super) fn put_back(&mut self, mut task: Box<Task>) {
+    pub(crate) fn put_back(&mut self, mut task: Box<Task>) {
         for permit in [&mut task.state.long_step, &mut task.state.reader_turn] {
             if *permit == Permit::Granted {
                 *permit = Permit::Unwanted;
@@ -378,7 +373,7 @@ impl Tasks {
     }
 
     /// Removes a task. The tickets of its requests stay until their replies, which always come.
-    pub(super) fn remove(&mut self, task: &TaskState, out: &mut Outbox) {
+    pub(crate) fn remove(&mut self, task: &TaskState, out: &mut Outbox) {
         self.entries.remove(&task.id);
         self.waits.remove(task);
         self.room_waiters.leave(task.place);
@@ -389,7 +384,7 @@ impl Tasks {
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.urgent.is_empty() || !self.turns.is_empty() || !self.deferred.is_empty();
         let times = [
             (has_work || self.readers.has_turn()).then_some(Time::ZERO),
@@ -400,7 +395,7 @@ impl Tasks {
         times.into_iter().flatten().min()
     }
 
-    pub(super) fn sleeps_until(&self, id: TaskId) -> Option<Time> {
+    pub(crate) fn sleeps_until(&self, id: TaskId) -> Option<Time> {
         let entry =
             self.entries.get(&id).filter(|entry| entry.ready_since.is_none() && !entry.is_deferred)?;
         let state = &entry.task.as_ref()?.state;
@@ -412,54 +407,54 @@ impl Tasks {
         (!is_busy).then(|| state.timer.unwrap_or(Time(u64::MAX)))
     }
 
-    pub(super) fn tickets_open(&self) -> usize {
+    pub(crate) fn tickets_open(&self) -> usize {
         self.tickets.len()
     }
 }
 
 /// The interface for the context.
 impl Tasks {
-    pub(super) fn ticket(&mut self, receiver: Option<TaskId>) -> Ticket {
+    pub(crate) fn ticket(&mut self, receiver: Option<TaskId>) -> Ticket {
         let ticket = Ticket(FIRST_TICKET.0 + self.tickets_issued);
         self.tickets_issued += 1;
         self.tickets.extend(receiver.map(|id| (ticket, id)));
         ticket
     }
 
-    pub(super) fn set_account(&mut self, task: &mut TaskState, account: Account) {
+    pub(crate) fn set_account(&mut self, task: &mut TaskState, account: Account) {
         self.entries.entry(task.id).and_modify(|entry| entry.account = account.clone());
         task.account = account;
     }
 
-    pub(super) fn close_ticket(&mut self, ticket: Ticket) {
+    pub(crate) fn close_ticket(&mut self, ticket: Ticket) {
         self.tickets.remove(&ticket);
     }
 
-    pub(super) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
+    pub(crate) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
         task.long_step.poll(&mut self.long_steps, &task.account, task.id, self.run.now)
     }
 
     /// Counts the current long step twice, so that its repetition does not fill the pause after it.
-    pub(super) fn repeat_long_step(&mut self) {
+    pub(crate) fn repeat_long_step(&mut self) {
         self.run.is_long_step_repeated = true;
     }
 
-    pub(super) fn reader_turn(&mut self, task: &mut TaskState) -> Poll<()> {
+    pub(crate) fn reader_turn(&mut self, task: &mut TaskState) -> Poll<()> {
         task.reader_turn.poll(&mut self.readers.waiting, &task.account, task.id, self.run.now)
     }
 
     /// Occupies a reader thread until the completion with this ticket.
-    pub(super) fn on_read_begun(&mut self, task: &TaskState, ticket: Ticket) {
+    pub(crate) fn on_read_begun(&mut self, task: &TaskState, ticket: Ticket) {
         self.readers.begin(self.run.now, ticket, &task.account);
     }
 }
 
 impl Tasks {
-    fn insert(&mut self, mut state: TaskState, work: Work) {
+    fn insert(&mut self, mut state: TaskState, work: impl Job + 'static) {
         let id = state.id;
         let account = state.account.clone();
         state.record.arrived = self.run.now;
-        let task = Some(Box::new(Task { work, state }));
+        let task: Option<Box<Task>> = Some(Box::new(Task { state, work }));
         let old = self.entries.insert(id, Entry { task, account, ready_since: None, is_deferred: false });
         assert!(old.is_none(), "the host never repeats the id of a call");
         self.wake(id);
@@ -530,7 +525,7 @@ impl Default for Tasks {
     }
 }
 
-pub(super) fn is_job(id: TaskId) -> bool {
+pub(crate) fn is_job(id: TaskId) -> bool {
     id.0 >= FIRST_JOB
 }
 

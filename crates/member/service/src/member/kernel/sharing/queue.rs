@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Credit that a flow of weight 1 gets in each round.
-pub(in crate::member) const QUANTUM: Duration = Duration::from_micros(25);
+pub(crate) const QUANTUM: Duration = Duration::from_micros(25);
 /// Maximum debt of a flow. More is forgiven, because the measurement may include a pause of the process.
 const DEBT_MAX: Duration = Duration::from_millis(200);
 
@@ -59,7 +59,7 @@ impl FairQueue {
     }
 
     /// Adds a task before its connection's new work, so that an overloaded member finishes what it has begun.
-    pub(in crate::member) fn resume(&mut self, account: &Account, task: TaskId) {
+    pub(crate) fn resume(&mut self, account: &Account, task: TaskId) {
         self.enter(account).resumed.push_back(task);
     }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use synod_protocols::Time;
 
 /// Maximum time between two checks.
-pub(in crate::member) const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of calls that one check wakes. Each one that finds room causes another check.
 const WOKEN_MAX: usize = 16;
 
 #[derive(Default)]
-pub(in crate::member) struct RoomWaiters {
+pub(crate) struct RoomWaiters {
     lines: BTreeMap<Line, BTreeMap<u64, (TaskId, usize)>>,
     arrivals: u64,
     /// The count of arrivals at which each waiting host last found room. Its other calls count as that new,
@@ -25,7 +25,7 @@ pub(in crate::member) struct RoomWaiters {
 
 /// A call's place. It keeps it until it has found room, so a host's oldest call is always woken first.
 #[derive(Clone, Copy)]
-pub(in crate::member) struct Place {
+pub(crate) struct Place {
     line: Line,
     arrival: u64,
 }
@@ -39,13 +39,7 @@ struct Line {
 }
 
 impl RoomWaiters {
-    pub(in crate::member) fn wait(
-        &mut self,
-        place: &mut Option<Place>,
-        task: TaskId,
-        caller: &Caller,
-        bytes: usize,
-    ) {
+    pub(crate) fn wait(&mut self, place: &mut Option<Place>, task: TaskId, caller: &Caller, bytes: usize) {
         self.arrivals += 1;
         let line =
             Line { host: caller.host(), connection: caller.connection, size_class: bytes.max(1).ilog(4) };
@@ -53,7 +47,7 @@ impl RoomWaiters {
         self.lines.entry(place.line).or_default().insert(place.arrival, (task, bytes));
     }
 
-    pub(in crate::member) fn leave(&mut self, place: Option<Place>) {
+    pub(crate) fn leave(&mut self, place: Option<Place>) {
         if let Some(place) = place {
             self.remove(place);
             self.arrivals += 1;
@@ -62,20 +56,16 @@ impl RoomWaiters {
         }
     }
 
-    pub(in crate::member) fn check_soon(&mut self) {
+    pub(crate) fn check_soon(&mut self) {
         self.check_at = Time::ZERO;
     }
 
-    pub(in crate::member) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         (!self.lines.is_empty()).then_some(self.check_at)
     }
 
     /// Returns the calls to wake.
-    pub(in crate::member) fn check(
-        &mut self,
-        now: Time,
-        has_room: impl Fn(ConnectionId, usize) -> bool,
-    ) -> Vec<TaskId> {
+    pub(crate) fn check(&mut self, now: Time, has_room: impl Fn(ConnectionId, usize) -> bool) -> Vec<TaskId> {
         if now < self.check_at {
             return Vec::new();
         }

@@ -9,7 +9,7 @@ use synod_protocols::log::Index;
 
 /// A task has at most one entry of each kind, which is removed when it is due.
 #[derive(Default)]
-pub(in crate::member) struct Waits {
+pub(crate) struct Waits {
     timers: BTreeSet<(Time, TaskId)>,
     indexes: BTreeSet<(Index, TaskId)>,
     leader_followers: BTreeSet<TaskId>,
@@ -18,19 +18,19 @@ pub(in crate::member) struct Waits {
 
 /// The interface for the context.
 impl Waits {
-    pub(in crate::member) fn set_timer(&mut self, task: &mut TaskState, time: Time) {
+    pub(crate) fn set_timer(&mut self, task: &mut TaskState, time: Time) {
         keep_earliest(&mut self.timers, task.id, &mut task.timer, time);
     }
 
-    pub(in crate::member) fn set_index(&mut self, task: &mut TaskState, index: Index) {
+    pub(crate) fn set_index(&mut self, task: &mut TaskState, index: Index) {
         keep_earliest(&mut self.indexes, task.id, &mut task.index, index);
     }
 
-    pub(in crate::member) fn follow_leader(&mut self, id: TaskId) {
+    pub(crate) fn follow_leader(&mut self, id: TaskId) {
         self.leader_followers.insert(id);
     }
 
-    pub(in crate::member) fn follow_run(&mut self, id: TaskId) {
+    pub(crate) fn follow_run(&mut self, id: TaskId) {
         if !self.run_followers.contains(&id) {
             self.run_followers.push(id);
         }

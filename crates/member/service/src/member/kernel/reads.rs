@@ -21,14 +21,14 @@ const FETCHES_MAX: u32 = 64;
 pub struct ReadStep(Box<dyn FnOnce() -> Completion + Send>);
 
 /// The progress `S` of a read in steps. It moves to a reader thread for each step, which yields a `T`.
-pub(super) struct Reader<S, T> {
+pub(crate) struct Reader<S, T> {
     progress: Option<S>,
     step: Option<EffectTicket<(S, T)>>,
 }
 
 /// A task's fetches of the data that [`Context::without_waiting`] has missed.
 #[derive(Default)]
-pub(super) struct Fetches {
+pub(crate) struct Fetches {
     count: u32,
     /// Present until the fetch has ended.
     current: Option<Box<Reader<Option<Misses>, ()>>>,
@@ -42,12 +42,12 @@ impl ReadStep {
 }
 
 impl<S: Send + 'static, T: Send + 'static> Reader<S, T> {
-    pub(super) fn new(progress: S) -> Self {
+    pub(crate) fn new(progress: S) -> Self {
         Reader { progress: Some(progress), step: None }
     }
 
     /// Waits for a turn, calls `prepare`, and waits for the step that this returns.
-    pub(super) fn step<E, F: FnOnce(&mut S) -> T + Send + 'static>(
+    pub(crate) fn step<E, F: FnOnce(&mut S) -> T + Send + 'static>(
         &mut self,
         cx: &mut Context<'_>,
         prepare: impl FnOnce(&mut Context<'_>, &mut S) -> Result<F, E>,
@@ -71,7 +71,7 @@ impl<S: Send + 'static, T: Send + 'static> Reader<S, T> {
     }
 
     /// Same as [`Reader::step`], if the preparation cannot fail.
-    pub(super) fn read<F: FnOnce(&mut S) -> T + Send + 'static>(
+    pub(crate) fn read<F: FnOnce(&mut S) -> T + Send + 'static>(
         &mut self,
         cx: &mut Context<'_>,
         prepare: impl FnOnce(&mut Context<'_>) -> F,
@@ -80,14 +80,14 @@ impl<S: Send + 'static, T: Send + 'static> Reader<S, T> {
     }
 
     /// True while a reader thread has the progress.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.step.is_some()
     }
 }
 
 impl<T: Send + 'static> Reader<(), T> {
     /// Discards the running step, if there is one.
-    pub(super) fn cancel(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn cancel(&mut self, cx: &mut Context<'_>) {
         self.progress = Some(());
         if let Some(step) = self.step.take() {
             cx.abandon(step);
@@ -103,7 +103,7 @@ impl<S: Default + Send + 'static, T: Send + 'static> Default for Reader<S, T> {
 
 impl<T: Send + 'static> Reader<(), Result<T, ModelError>> {
     /// Makes a bounded read of the keyspaces in one step, or at once if it is short.
-    pub(super) fn read_keyspaces(
+    pub(crate) fn read_keyspaces(
         &mut self,
         cx: &mut Context<'_>,
         read: impl Fn(&Keyspaces) -> Result<T, ModelError> + Send + 'static,
@@ -124,12 +124,12 @@ impl<T: Send + 'static> Reader<(), Result<T, ModelError>> {
 impl Context<'_> {
     /// Runs a read that [is safe to repeat](synod_replica::model::SharedMap::without_waiting). Returns `None`
     /// if it needs the disk.
-    pub(super) fn if_cached<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    pub(crate) fn if_cached<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.state().map().clone().without_waiting(|| read(self)).ok()
     }
 
     /// Runs such a read until the caches have all its data. A reader thread fetches what is missing.
-    pub(super) fn without_waiting<T>(&mut self, read: impl FnMut(&mut Self) -> T) -> Poll<T> {
+    pub(crate) fn without_waiting<T>(&mut self, read: impl FnMut(&mut Self) -> T) -> Poll<T> {
         let result = ready!(self.check_without_waiting(read));
         self.task.fetches.reset();
         Poll::Ready(result)
@@ -137,7 +137,7 @@ impl Context<'_> {
 
     /// Same as [`Context::without_waiting`], for a check that precedes each attempt of another read. Both
     /// share one limit on their fetches.
-    pub(super) fn check_without_waiting<T>(&mut self, mut read: impl FnMut(&mut Self) -> T) -> Poll<T> {
+    pub(crate) fn check_without_waiting<T>(&mut self, mut read: impl FnMut(&mut Self) -> T) -> Poll<T> {
         loop {
             ready!(self.fetched());
             let result = match self.task.fetches.count < FETCHES_MAX {
@@ -155,7 +155,7 @@ impl Context<'_> {
     }
 
     /// Waits for the end of the task's fetch, if it has one.
-    pub(super) fn fetched(&mut self) -> Poll<()> {
+    pub(crate) fn fetched(&mut self) -> Poll<()> {
         let Some(mut fetch) = self.task.fetches.current.take() else { return Poll::Ready(()) };
         let step = fetch.read(self, |cx| {
             let view = cx.state().map().view();
@@ -169,7 +169,7 @@ impl Context<'_> {
 
 impl Fetches {
     /// Counts the next fetches for another read.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.count = 0;
     }
 }

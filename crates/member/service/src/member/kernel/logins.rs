@@ -9,9 +9,10 @@
 //! A client could tell a cache miss by its delay, and guess at the speed of the network. So a host may try
 //! the cache without a turn only while its last password for that user was right.
 
-use super::consul::tickets;
-use super::groups::{self, RefreshUsers};
+pub(crate) mod agents;
+
 use super::sharing::{Account, Client, FairQueue, Host, QUANTUM, Share};
+use super::standing::{self, RefreshUsers};
 use super::tasks::{Priority, Tasks};
 use super::{Caller, Completion, Context, Effect, EffectTicket, Rejection, TaskId, Ticket, session};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,7 +42,7 @@ const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// State of authentication at this member.
 #[derive(Default)]
-pub(super) struct Logins {
+pub(crate) struct Logins {
     tokens: UsedTokens,
     passwords: KnownPasswords,
     /// This group's keys, and the secret from which they were derived.
@@ -78,12 +79,12 @@ struct Comparison {
 }
 
 impl Logins {
-    pub(super) fn new(hashes_max: usize) -> Logins {
+    pub(crate) fn new(hashes_max: usize) -> Logins {
         Logins { hashes_max, ..Logins::default() }
     }
 
     /// Caches a right password even if its client has given up, so that its retry needs no hash.
-    pub(super) fn on_completed(&mut self, completion: &Completion, tasks: &mut Tasks) {
+    pub(crate) fn on_completed(&mut self, completion: &Completion, tasks: &mut Tasks) {
         let Some(comparison) = self.hashing.remove(&completion.id()) else { return };
         match (comparison, completion.get()) {
             (Some(Comparison { host, user, password, hash: Some(hash) }), Some(true)) => {
@@ -100,19 +101,19 @@ impl Logins {
     }
 
     /// Returns the time at which a user may end a token, or change their password.
-    pub(super) fn schedule_change(&mut self, now: Time, user: &str) -> Time {
+    pub(crate) fn schedule_change(&mut self, now: Time, user: &str) -> Time {
         self.next_changes.retain(|_, next| *next > now);
         let next = self.next_changes.entry(user.to_owned()).or_insert(now);
         std::mem::replace(next, *next + CHANGE_PAUSE)
     }
 
-    pub(super) fn leave_queue(&mut self, task: TaskId, tasks: &mut Tasks) {
+    pub(crate) fn leave_queue(&mut self, task: TaskId, tasks: &mut Tasks) {
         self.waiting.remove(&task);
         self.end_turn(task, tasks);
     }
 
     /// Passes on a turn that a task has not used in its poll, because it may be waiting for its client.
-    pub(super) fn end_turn(&mut self, task: TaskId, tasks: &mut Tasks) {
+    pub(crate) fn end_turn(&mut self, task: TaskId, tasks: &mut Tasks) {
         if self.granted.remove(&task) {
             self.grant(tasks);
         }
@@ -178,16 +179,16 @@ impl Hosts {
 }
 
 /// Returns this group's keys, once its state has a secret.
-pub(super) fn issuer<'a>(cx: &'a mut Context<'_>) -> Option<&'a Issuer> {
+pub(crate) fn issuer<'a>(cx: &'a mut Context<'_>) -> Option<&'a Issuer> {
     let seal = session::seal(cx)?;
-    let cached = &mut cx.services.logins.issuer;
+    let cached = &mut cx.kernel.logins.issuer;
     cached.take_if(|(secret, _)| *secret != seal.secret.0);
     Some(&cached.get_or_insert_with(|| (seal.secret.0, Issuer::new(seal.secret.0, seal.cluster.0))).1)
 }
 
 /// The verification of one proof.
 #[derive(Default)]
-pub(super) struct Identification {
+pub(crate) struct Identification {
     wait: Option<Wait>,
     has_waited: bool,
     password: PasswordCheck,
@@ -200,7 +201,7 @@ enum Wait {
 
 impl Identification {
     /// Updates `login`, unless it is valid already. An invalid proof is not an error here.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         proof: &Proof,
@@ -222,7 +223,7 @@ impl Identification {
             *login = match proof {
                 Proof::Verified(verified) => Login::Token(Some(verified.clone())),
                 Proof::Token(text) => Login::Token(open_token(cx, text)),
-                Proof::Ticket(text) => Login::Password(tickets::verify(cx, text)),
+                Proof::Ticket(text) => Login::Password(agents::verify(cx, text)),
                 Proof::Password { user, password } => {
                     Login::Password(ready!(self.password.poll(cx, user, password))?)
                 }
@@ -244,10 +245,10 @@ fn open_token(cx: &mut Context<'_>, text: &str) -> Option<Verified> {
     let token = Token::parse(text)?;
     let key = match token.issuer == coordinator_of(cx.config.cluster) {
         true => issuer(cx)?.public(),
-        false => groups::key_of(cx, token.issuer)?.0,
+        false => standing::key_of(cx, token.issuer)?.0,
     };
     let wall = cx.wall_time();
-    cx.services.logins.tokens.open(key, token, cx.now, wall)
+    cx.kernel.logins.tokens.open(key, token, cx.now, wall)
 }
 
 /// Returns the wait after which an invalid proof may be valid, if there is one.
@@ -263,7 +264,7 @@ fn wait_for(cx: &Context<'_>, proof: &Proof) -> Option<Wait> {
 
 /// The comparison of one password with each of its user's valid hashes in turn.
 #[derive(Default)]
-pub(super) struct PasswordCheck {
+pub(crate) struct PasswordCheck {
     hashing: Hashing<bool>,
     /// The hash that the host compares the password with.
     hash: Option<String>,
@@ -275,7 +276,7 @@ pub(super) struct PasswordCheck {
 
 impl PasswordCheck {
     /// Returns the user if authentication is enabled, and the password is right.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         user: &str,
@@ -307,7 +308,7 @@ impl PasswordCheck {
                     password: password.clone(),
                     hash: self.hash.clone(),
                 };
-                cx.services.logins.hashing.insert(ticket.id(), Some(comparison));
+                cx.kernel.logins.hashing.insert(ticket.id(), Some(comparison));
             }
             self.is_right = ready!(progress)? && self.hash.is_some();
             if !self.is_right {
@@ -340,7 +341,7 @@ impl PasswordCheck {
         }
 
         let host = cx.task.caller.host();
-        let logins = &mut cx.services.logins;
+        let logins = &mut cx.kernel.logins;
         if self.hashing.queued_until.is_none() {
             let account = logins.account(&cx.task.caller, user, users);
             if account.share == Share::Renewal
@@ -355,13 +356,13 @@ impl PasswordCheck {
         self.is_right = false;
         ready!(self.hashing.turn(cx))?;
         let valid = cx.replica.machine().users().credentials(user, wall);
-        Poll::Ready(Ok(cx.services.logins.try_cache(host, (user, password), valid).map(Some)))
+        Poll::Ready(Ok(cx.kernel.logins.try_cache(host, (user, password), valid).map(Some)))
     }
 }
 
 /// A password's way through the queue and the host, which yields a `T`.
 #[derive(Default)]
-pub(super) struct Hashing<T> {
+pub(crate) struct Hashing<T> {
     /// The account in the queue, if it is not that of the task.
     account: Option<Account>,
     /// Time at which the task gives up its place in the queue.
@@ -370,7 +371,7 @@ pub(super) struct Hashing<T> {
 }
 
 impl<T: 'static> Hashing<T> {
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         effect: impl FnOnce(EffectTicket<T>) -> Effect,
@@ -382,8 +383,8 @@ impl<T: 'static> Hashing<T> {
         ready!(self.turn(cx))?;
         let ticket = cx.start(effect);
         self.pending = Some(ticket);
-        cx.services.logins.hashing.insert(ticket.id(), None);
-        cx.services.logins.queue.charge(self.account.as_ref().unwrap_or(&cx.task.account), QUANTUM);
+        cx.kernel.logins.hashing.insert(ticket.id(), None);
+        cx.kernel.logins.queue.charge(self.account.as_ref().unwrap_or(&cx.task.account), QUANTUM);
         self.leave_queue(cx);
         Poll::Pending
     }
@@ -392,7 +393,7 @@ impl<T: 'static> Hashing<T> {
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
         let id = cx.id();
         let until = *self.queued_until.get_or_insert(cx.queue_deadline());
-        let logins = &mut cx.services.logins;
+        let logins = &mut cx.kernel.logins;
         if !logins.granted.contains(&id) && logins.waiting.insert(id) {
             logins.queue.push(self.account.as_ref().unwrap_or(&cx.task.account), id);
             logins.grant(cx.tasks);
@@ -407,13 +408,13 @@ impl<T: 'static> Hashing<T> {
 
     fn leave_queue(&mut self, cx: &mut Context<'_>) {
         if self.queued_until.take().is_some() {
-            cx.services.logins.leave_queue(cx.task.id, cx.tasks);
+            cx.kernel.logins.leave_queue(cx.task.id, cx.tasks);
         }
     }
 }
 
 /// A wait for the newest users and roles: those in this group's log, and then those of the first group.
-pub(super) struct Refresh {
+pub(crate) struct Refresh {
     needs_barrier: bool,
     barrier: Option<Ticket>,
     /// Time at which an optional barrier is given up.
@@ -423,24 +424,24 @@ pub(super) struct Refresh {
 
 impl Refresh {
     /// Fails without a quorum.
-    pub(super) fn required() -> Refresh {
+    pub(crate) fn required() -> Refresh {
         Refresh { from_first_group: Some(RefreshUsers::default()), ..Refresh::within_group() }
     }
 
     /// Same as [`Refresh::required`], but does not ask the first group.
-    pub(super) fn within_group() -> Refresh {
+    pub(crate) fn within_group() -> Refresh {
         Refresh { needs_barrier: true, barrier: None, until: None, from_first_group: None }
     }
 
     /// Gives up soon and never fails, so that a member without a quorum still responds.
-    pub(super) fn best_effort(cx: &Context<'_>) -> Refresh {
+    pub(crate) fn best_effort(cx: &Context<'_>) -> Refresh {
         match cx.conditions.leader {
             Some(_) => Refresh { until: Some(cx.now + CATCH_UP_TIMEOUT), ..Refresh::required() },
             None => Refresh { needs_barrier: false, ..Refresh::within_group() },
         }
     }
 
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
         if self.needs_barrier {
             match (cx.barrier(&mut self.barrier), self.until) {
                 (reached, None) => ready!(reached)?,

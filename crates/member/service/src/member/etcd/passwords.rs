@@ -1,6 +1,6 @@
 //! Rotation of passwords: the rules for a change, and the job that ends the old ones.
 
-use super::{Context, Job, Ticket, requests};
+use crate::member::{Context, Job, Ticket, requests};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_auth::Login;
@@ -18,7 +18,7 @@ const TOKEN_AGE_MAX: Duration = Duration::from_secs(60);
 const EXPIRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Checks a permitted change, and completes it for the log. Returns the time at which it may proceed.
-pub(super) fn prepare(
+pub(crate) fn prepare(
     cx: &mut Context<'_>,
     change: &mut AuthUserChangePasswordRequest,
 ) -> Result<Time, Refusal> {
@@ -38,7 +38,7 @@ pub(super) fn prepare(
     }
 
     check_own_change(cx, change)?;
-    Ok(cx.services.logins.schedule_change(cx.now, &change.name))
+    Ok(cx.kernel.logins.schedule_change(cx.now, &change.name))
 }
 
 fn check_own_change(cx: &Context<'_>, change: &AuthUserChangePasswordRequest) -> Result<(), Refusal> {
@@ -66,7 +66,7 @@ fn check_own_change(cx: &Context<'_>, change: &AuthUserChangePasswordRequest) ->
 
 /// Ends old passwords through the log, if this member leads the group that has the users.
 #[derive(Default)]
-pub(super) struct Expiry {
+pub(crate) struct Expiry {
     /// The version of the users from which `next` was taken.
     version: u64,
     /// Time since 1970 at which the next old password expires.

@@ -124,7 +124,7 @@ pub enum Rejection {
     Corrupt,
     /// This member's group cannot serve the request.
     #[error(transparent)]
-    Group(#[from] super::groups::GroupRejection),
+    Group(#[from] super::standing::GroupRejection),
     /// The cluster is out of space.
     #[error("the cluster has reached {}, so nothing was done: delete data or free some space", .0.name())]
     NoSpace(SpaceLimit),

@@ -14,7 +14,7 @@ use synod_auth::{Issuer, Verified};
 use synod_consul::agent::Token;
 
 /// Returns a ticket for the password of a login, once the state has a secret.
-pub(super) fn issue(cx: &mut Context<'_>, login: &Verified) -> Option<Token> {
+pub(crate) fn issue(cx: &mut Context<'_>, login: &Verified) -> Option<Token> {
     let users = cx.state().users();
     let position = usize::from(!users.has_current_password(login));
     let content = content(&login.user, users.credentials(&login.user, cx.wall_time()).nth(position)?.hash);
@@ -24,7 +24,7 @@ pub(super) fn issue(cx: &mut Context<'_>, login: &Verified) -> Option<Token> {
 }
 
 /// Returns the user of a valid ticket.
-pub(in crate::member) fn verify(cx: &mut Context<'_>, ticket: &str) -> Option<Verified> {
+pub(crate) fn verify(cx: &mut Context<'_>, ticket: &str) -> Option<Verified> {
     let ticket = URL_SAFE_NO_PAD.decode(ticket.strip_prefix(Token::TICKET_SCHEME)?).ok()?;
     let (rest, signature) = ticket.split_last_chunk()?;
     let (user, &key) = rest.split_last_chunk()?;

@@ -13,17 +13,17 @@ use synod_replica::{ClientError, Request};
 pub const NEW: &str = "new";
 
 /// Returns the seal for all tokens of this cluster. `None` until the first token has needed it.
-pub(super) fn seal(cx: &Context<'_>) -> Option<Seal> {
+pub(crate) fn seal(cx: &Context<'_>) -> Option<Seal> {
     Seal::of(cx.state().registry(), cx.config.cluster)
 }
 
 /// Returns the seal that verifies a client's token. A cluster without a secret has issued none.
-pub(super) fn seal_of_shown(cx: &Context<'_>) -> Result<Seal, SessionError> {
+pub(crate) fn seal_of_shown(cx: &Context<'_>) -> Result<Seal, SessionError> {
     seal(cx).ok_or(SessionError::Token(TokenError::Forged))
 }
 
 /// Returns the seal, after it has created the cluster's secret if there is none.
-pub(super) fn ensure_seal(
+pub(crate) fn ensure_seal(
     cx: &mut Context<'_>,
     pending: &mut Option<Ticket>,
 ) -> Poll<Result<Seal, ClientError>> {
@@ -35,7 +35,7 @@ pub(super) fn ensure_seal(
 }
 
 /// Waits until this member has applied the log up to `wanted`, but not beyond the time `until`.
-pub(super) fn catch_up(cx: &mut Context<'_>, wanted: Index, until: Time) -> Poll<Result<(), SessionError>> {
+pub(crate) fn catch_up(cx: &mut Context<'_>, wanted: Index, until: Time) -> Poll<Result<(), SessionError>> {
     if cx.applied(wanted).is_ready() {
         return Poll::Ready(Ok(()));
     }

@@ -24,9 +24,9 @@ pub use queue::FairQueue;
 pub use rule::has_room;
 pub use window::COMMAND_WORK;
 
-pub(super) use queue::QUANTUM;
-pub(super) use waiting::{CHECK_INTERVAL, Place, RoomWaiters};
-pub(super) use window::{Proposal, Window};
+pub(crate) use queue::QUANTUM;
+pub(crate) use waiting::{CHECK_INTERVAL, Place, RoomWaiters};
+pub(crate) use window::{Proposal, Window};
 
 use std::time::Duration;
 use synod_protocols::Time;
@@ -36,7 +36,7 @@ pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Memory that must be free for the next part of a stream, in bytes. Most responses are smaller, so streams
 /// leave room for them.
-pub(super) const STREAM_PART_BYTES: usize = 2 << 20;
+pub(crate) const STREAM_PART_BYTES: usize = 2 << 20;
 
 /// Settings of the scheduler. Work is measured in CPU time.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ impl Default for Config {
 
 /// Totals of one call. The module `activity` adds them up for each client.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub arrived: Time,
     /// Time for which it has waited for its turns and for the window of proposals.
     pub queued: Duration,
@@ -74,11 +74,11 @@ pub(super) struct Record {
 }
 
 /// Returns the estimated work of encoding and sending this many bytes, which the member cannot measure.
-pub(super) fn work_of_bytes(bytes: usize) -> Duration {
+pub(crate) fn work_of_bytes(bytes: usize) -> Duration {
     Duration::from_nanos(bytes as u64)
 }
 
 /// Returns the estimated work of a command that visits this many keys when it is applied.
-pub(super) fn work_of_keys(keys: u64) -> Duration {
+pub(crate) fn work_of_keys(keys: u64) -> Duration {
     Duration::from_micros(keys)
 }

@@ -2,12 +2,13 @@
 
 use super::tasks::Tasks;
 use super::{Config, Context, Job, Notice, Ticket};
+use crate::Machine;
 use std::task::{Poll, ready};
-use synod_protocols::Time;
 use synod_protocols::log::{ChangeRefusal, Member, MemberPart, MembershipChange};
+use synod_protocols::{NodeId, Time};
 use synod_replica::address::MemberInfo;
 use synod_replica::identity::{Admission, MemberRecord};
-use synod_replica::{Change, ClientError, Request};
+use synod_replica::{Change, ClientError, Replica, Request};
 
 /// Number of attempts per election timeout while another membership change is in progress. After a restore,
 /// all members publish their addresses at once.
@@ -38,15 +39,20 @@ pub fn is_learner(part: MemberPart) -> bool {
 }
 
 /// Returns the membership as this member's log has it. Its latest change may not be committed.
-pub(super) fn list(cx: &Context<'_>) -> Vec<MemberInfo> {
+pub(crate) fn list(cx: &Context<'_>) -> Vec<MemberInfo> {
     cx.replica.process().members().iter().map(|member| describe(cx, member)).collect()
 }
 
-pub(super) fn describe(cx: &Context<'_>, member: &Member) -> MemberInfo {
+pub(crate) fn describe(cx: &Context<'_>, member: &Member) -> MemberInfo {
     MemberInfo::new(member, cx.env.record(member), cx.env.client_address(member.id))
 }
 
-pub(super) fn publish(config: &Config, tasks: &mut Tasks) {
+/// Returns the latest membership.
+pub(crate) fn member_ids(replica: &Replica<Machine>) -> Vec<NodeId> {
+    replica.process().members().iter().map(|member| member.id).collect()
+}
+
+pub(crate) fn publish(config: &Config, tasks: &mut Tasks) {
     if let Some(own) = config.advertised.clone() {
         tasks.spawn(Publication { own, due: Time::ZERO, update: None });
     }

@@ -8,11 +8,10 @@
 //! Some permissions are known only while a call runs, such as those of each operation of a lock. The call
 //! checks them itself, but leaves a denial to [`Context::confirm_denial`], as admission does.
 
-use super::activity::Trace;
 use super::logins::{Identification, Refresh};
 use super::{
     Audit, AuditResult, Call, CatchUp, Check, Context, Deleted, Needs, Notice, Output, Policy, Rejection,
-    Response, groups,
+    Response, standing,
 };
 use std::mem;
 use std::task::{Poll, ready};
@@ -24,12 +23,11 @@ use synod_replica::{ClientError, Readiness};
 const DECODING_WORK: Duration = Duration::from_micros(250);
 
 /// A call behind its admission check.
-pub(super) struct Guarded {
+pub(crate) struct Guarded {
     call: Box<dyn Call>,
     /// `None` before the first poll.
     admission: Option<Admission>,
     has_ended: bool,
-    trace: Trace,
 }
 
 struct Admission {
@@ -48,7 +46,7 @@ enum Stage {
 
 /// A call's search for newer users, who may have the permission that it lacks.
 #[derive(Default)]
-pub(super) enum Denial {
+pub(crate) enum Denial {
     #[default]
     Unconfirmed,
     CatchingUp(Box<Refresh>),
@@ -56,8 +54,8 @@ pub(super) enum Denial {
     Confirmed(Option<u64>),
 }
 
-/// The call for [`Request::Admit`](super::Request::Admit).
-pub(super) struct Admit(pub Policy);
+/// The call for [`Request::Admit`](crate::member::Request::Admit).
+pub(crate) struct Admit(pub Policy);
 
 impl Call for Admit {
     fn policy(&self, _: &Context<'_>) -> Policy {
@@ -72,13 +70,13 @@ impl Call for Admit {
 
 impl Context<'_> {
     /// True if the client must be refused, because it would be an administrator without any proof.
-    pub(super) fn is_locked_out(&self) -> bool {
+    pub(crate) fn is_locked_out(&self) -> bool {
         self.caller().needs_authentication && !self.state().users().is_enabled()
     }
 
     /// Returns `Ready` if a denial is final. Otherwise another member may have granted the permission
     /// meanwhile, so this one catches up. The call is then admitted again, and must repeat its check.
-    pub(super) fn confirm_denial(&mut self, catch_up: CatchUp) -> Poll<()> {
+    pub(crate) fn confirm_denial(&mut self, catch_up: CatchUp) -> Poll<()> {
         if matches!(self.task.denial, Denial::Confirmed(users) if users == self.state().users().checked()) {
             return Poll::Ready(());
         }
@@ -93,19 +91,12 @@ impl Context<'_> {
 }
 
 impl Guarded {
-    pub(super) fn new(call: Box<dyn Call>, trace: Trace) -> Guarded {
-        Guarded { call, admission: None, has_ended: false, trace }
-    }
-
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.trace.before_poll(cx);
-        let progress = self.advance(cx);
-        self.trace.after_poll(cx);
-        progress
+    pub(crate) fn new(call: Box<dyn Call>) -> Guarded {
+        Guarded { call, admission: None, has_ended: false }
     }
 
     /// Admits, runs, audits and closes the call.
-    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.has_ended {
             let result = if cx.task.is_cancelled { None } else { Some(ready!(self.respond(cx))) };
             self.has_ended = true;
@@ -113,7 +104,7 @@ impl Guarded {
             if let Some(Err(rejection)) = &result {
                 self.call.on_rejected(cx, rejection);
             }
-            cx.services.logins.leave_queue(cx.task.id, cx.tasks);
+            cx.kernel.logins.leave_queue(cx.task.id, cx.tasks);
             if let Some(admission) = &self.admission {
                 maybe_audit(cx, &admission.policy, result.as_ref());
             }
@@ -239,7 +230,7 @@ fn catch_up_for_denial(cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
 fn check_member(cx: &mut Context<'_>, policy: &Policy) -> Result<(), Rejection> {
     check_quarantine(cx, policy)?;
     check_started(cx, policy)?;
-    groups::admit(cx, policy)
+    standing::admit(cx, policy)
 }
 
 fn check_quarantine(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> {
@@ -302,7 +293,7 @@ fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Res
 }
 
 /// Returns an entry about this call's client, without a target.
-pub(super) fn audit_entry(
+pub(crate) fn audit_entry(
     cx: &Context<'_>,
     route: &'static str,
     login: &Login,

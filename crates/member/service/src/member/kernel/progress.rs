@@ -8,14 +8,15 @@
 //! A single stall ends as soon as the work is done. After repeated stalls, the member must first work well
 //! for a while, so that its readiness does not flap. That *probation* applies only while a peer is ready.
 
-use super::Timings;
+use super::Context;
+use super::tasks::Tasks;
 use crate::Machine;
 use std::time::Duration;
 use std::{fmt, mem};
 use synod_api::units::duration;
 use synod_protocols::Time;
 use synod_protocols::log::{Index, Role};
-use synod_replica::Replica;
+use synod_replica::{ClientError, Outcome, Replica, Reply};
 
 /// Number of request timeouts after a stall within which another one leads to a probation.
 const RELAPSE_TIMEOUTS: u32 = 12;
@@ -24,9 +25,18 @@ const PROBATION_TIMEOUTS: u32 = 6;
 /// Minimum length of a stall in election timeouts, for members with a very short request timeout.
 const ELECTIONS_MIN: u32 = 3;
 
+/// The host's work for the replica, as of now.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Timings {
+    /// Start of the write to the log that is in progress.
+    pub writing_since: Option<Time>,
+    /// Total duration of the replica's turns.
+    pub turn_time: Duration,
+}
+
 /// The state of the replica's work.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Positions {
+struct Positions {
     applied: Index,
     /// The entry up to which the member should apply its log. `None` without a leader and during a repair,
     /// which make the member unready by themselves.
@@ -36,17 +46,18 @@ pub(super) struct Positions {
 
 /// Reason why a member is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stall {
+pub(crate) enum Stall {
     Disk(Duration),
     Entries { waited: Duration, count: u64 },
     Requests(Duration),
     Probation { left: Duration },
 }
 
+/// The age of the pending work.
 #[derive(Default)]
-pub(super) struct Progress {
+pub struct Progress {
     /// True if clients can use another member instead.
-    pub has_ready_peer: bool,
+    pub(crate) has_ready_peer: bool,
     request_timeout: Duration,
     election_timeout: Duration,
     now: Time,
@@ -70,7 +81,7 @@ struct Pending {
 }
 
 impl Positions {
-    pub(super) fn of(replica: &Replica<Machine>, host: Timings) -> Positions {
+    fn of(replica: &Replica<Machine>, host: Timings) -> Positions {
         let log = replica.log_status();
         // A follower may have entries that will never be committed.
         let expected = if log.role == Role::Leader { log.last } else { log.committed_heard };
@@ -83,31 +94,59 @@ impl Positions {
 }
 
 impl Progress {
-    pub(super) fn new(request_timeout: Duration, election_timeout: Duration) -> Progress {
+    pub(crate) fn new(request_timeout: Duration, election_timeout: Duration) -> Progress {
         let request_timeout = request_timeout.max(election_timeout * ELECTIONS_MIN);
         Progress { request_timeout, election_timeout, ..Progress::default() }
     }
 
-    pub(super) fn stall(&self) -> Option<Stall> {
+    pub(crate) fn stall(&self) -> Option<Stall> {
         self.stall
     }
 
-    pub(super) fn delayed_since(&self) -> Option<Time> {
+    /// Returns the reason why this member is not ready, if it does not complete its pending work.
+    pub fn describe_stall(&self) -> Option<String> {
+        self.stall.map(|stall| stall.to_string())
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stall.is_some()
+    }
+
+    /// Follows the replica at the beginning of a run. A stall wakes the tasks that depend on a leader.
+    pub(crate) fn follow(&mut self, now: Time, replica: &Replica<Machine>, host: Timings, tasks: &mut Tasks) {
+        let was_stalled = self.is_stalled();
+        self.observe(now, Positions::of(replica, host));
+        if self.is_stalled() != was_stalled {
+            tasks.on_leader_change();
+        }
+    }
+
+    pub(crate) fn on_reply(&mut self, reply: &Reply<Machine>) {
+        match reply.outcome {
+            Outcome::Failed(ClientError::Timeout) => self.on_timeout(),
+            Outcome::Applied { .. } => self.on_served(),
+            _ => {}
+        }
+    }
+
+    /// Returns the time since which work is pending, if that is unusually long. Sessions with a short
+    /// timeout must leave before the member counts as stalled.
+    pub(crate) fn delayed_since(&self) -> Option<Time> {
         let since = self.pending.as_ref()?.since;
         (self.now.since(since) >= self.election_timeout / 2).then_some(since)
     }
 
     /// Returns true if the member must make a request of its own, to learn if it reaches a quorum.
-    pub(super) fn maybe_begin_probe(&mut self) -> bool {
+    pub(crate) fn maybe_begin_probe(&mut self) -> bool {
         self.is_probing = self.has_timed_out;
         self.is_probing
     }
 
-    pub(super) fn on_timeout(&mut self) {
+    fn on_timeout(&mut self) {
         self.has_timed_out = true;
     }
 
-    pub(super) fn on_served(&mut self) {
+    pub(crate) fn on_served(&mut self) {
         self.has_timed_out = false;
         self.is_probing = false;
         if let Some(pending) = &mut self.pending {
@@ -115,7 +154,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn observe(&mut self, now: Time, positions: Positions) {
+    fn observe(&mut self, now: Time, positions: Positions) {
         // After a pause of the whole process, the results of its work may be waiting to be read.
         let paused = now.since(mem::replace(&mut self.now, now)).saturating_sub(self.election_timeout);
         let expected = positions.expected.unwrap_or_default();
@@ -166,6 +205,11 @@ impl Progress {
         let continues = self.stall.is_some() && self.is_relapse && self.has_ready_peer && self.now < end;
         continues.then(|| Stall::Probation { left: end.since(self.now) })
     }
+}
+
+/// True if this member knows a leader, and keeps up with it.
+pub(crate) fn follows_leader(cx: &Context<'_>) -> bool {
+    cx.conditions.leader.is_some() && !cx.kernel.progress.is_stalled()
 }
 
 impl Pending {

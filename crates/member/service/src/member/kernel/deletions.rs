@@ -28,7 +28,7 @@ const PREFIX_BYTES_MAX: usize = 256;
 const ROUNDING: Duration = Duration::from_millis(2);
 
 /// The series in progress, by the client's address, its user, and the keyspace.
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     series: BTreeMap<(Option<SocketAddr>, Option<String>, String), Series>,
     job: TaskId,
 }
@@ -47,7 +47,7 @@ struct Series {
 }
 
 /// The keys that one request has deleted.
-pub(super) struct Part<'a> {
+pub(crate) struct Part<'a> {
     pub route: &'static str,
     /// Name of the keyspace, or `None` for ZooKeeper's tree.
     pub keyspace: Option<&'a str>,
@@ -59,33 +59,33 @@ pub(super) struct Part<'a> {
 struct Ending;
 
 impl Deletions {
-    pub(super) fn start(tasks: &mut Tasks) -> Deletions {
+    pub(crate) fn start(tasks: &mut Tasks) -> Deletions {
         Deletions { series: BTreeMap::new(), job: tasks.spawn(Ending) }
     }
 }
 
 impl Deleted {
     /// Describes a deletion whose first request has arrived at this time.
-    pub(super) fn new(cx: &Context<'_>, keys: u64, arrived: Time) -> Deleted {
+    pub(crate) fn new(cx: &Context<'_>, keys: u64, arrived: Time) -> Deleted {
         Deleted { keys, began: cx.wall_time().saturating_sub(cx.now.since(arrived) + ROUNDING) }
     }
 }
 
 /// Adds the deletions of a request to the series of this call's client.
-pub(super) fn add(cx: &mut Context<'_>, login: &Login, Part { route, keyspace, keys, arrived }: Part<'_>) {
+pub(crate) fn add(cx: &mut Context<'_>, login: &Login, Part { route, keyspace, keys, arrived }: Part<'_>) {
     let Some(first) = keys.first() else { return };
-    if cx.services.deletions.series.len() >= SERIES_MAX {
+    if cx.kernel.deletions.series.len() >= SERIES_MAX {
         end(cx, |_| true);
     }
-    if cx.services.deletions.series.is_empty() {
-        cx.tasks.wake(cx.services.deletions.job);
+    if cx.kernel.deletions.series.is_empty() {
+        cx.tasks.wake(cx.kernel.deletions.job);
     }
 
     let record = audit_entry(cx, route, login, cx.caller().proof.as_ref(), AuditResult::Done);
     let place = keyspace.map(|name| format!("keyspace {name}, ")).unwrap_or_default();
     let deleted = Deleted::new(cx, 0, arrived);
     let id = (record.address, record.user.clone(), place.clone());
-    let series = cx.services.deletions.series.entry(id).or_insert_with(|| Series {
+    let series = cx.kernel.deletions.series.entry(id).or_insert_with(|| Series {
         record: Audit { target: place, ..record },
         deleted,
         prefix: first[..first.len().min(PREFIX_BYTES_MAX)].to_vec(),
@@ -114,7 +114,7 @@ pub(super) fn add(cx: &mut Context<'_>, login: &Login, Part { route, keyspace, k
 
 /// Ends some series, and records those that have grown since their first record.
 fn end(cx: &mut Context<'_>, has_ended: impl Fn(&Series) -> bool) {
-    let ended = cx.services.deletions.series.extract_if(.., |_, series| has_ended(series));
+    let ended = cx.kernel.deletions.series.extract_if(.., |_, series| has_ended(series));
     let grown = ended.filter(|(_, series)| (1..series.deleted.keys).contains(&series.recorded));
     cx.out.notices.extend(grown.map(|(_, series)| series.notice()));
 }
@@ -131,7 +131,7 @@ impl Job for Ending {
         let now = cx.now;
         let is_stopping = cx.conditions.is_stopping;
         end(cx, |series| series.ends <= now || is_stopping);
-        if !cx.services.deletions.series.is_empty() {
+        if !cx.kernel.deletions.series.is_empty() {
             cx.wake_at(now + PAUSE / 4);
         }
         Poll::Pending

@@ -8,7 +8,7 @@ use synod_replica::{ClientError, Outcome, Reply};
 
 impl Tasks {
     /// Proposes the waiting commands for which the window has room.
-    pub(in crate::member) fn propose(&mut self, out: &mut Outbox) {
+    pub(crate) fn propose(&mut self, out: &mut Outbox) {
         while let Some((id, result)) = self.window.pop(self.run.now) {
             match result {
                 Ok(proposal) => {

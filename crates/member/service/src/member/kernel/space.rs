@@ -5,18 +5,23 @@
 //! space. Between two measurements, a fast client could fill the disk. With little space left, a member
 //! therefore looks at its disk before each write.
 
-use super::Records;
+mod allowance;
+
+pub(crate) use allowance::Records;
+
+use super::Context;
+use super::members::is_learner;
+use super::policy::SpaceLimit;
+use super::quotas::{Exhaustion, Holder};
 use crate::Machine;
-use crate::member::members::is_learner;
-use crate::member::quotas::Holder;
-use crate::member::{Context, SpaceLimit};
+use allowance::Allowance;
 use std::time::Duration;
 use synod_engine::FileMap;
 use synod_protocols::NodeId;
 use synod_replica::Replica;
 use synod_replica::disk_space::{DiskSpace, Growth, Reserve, must_refuse_writes};
 
-/// Maximum [allowance](super::allowance) for small writes, in bytes.
+/// Maximum [allowance](allowance) for small writes, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 16 << 20;
 /// Part of the reserve or of a quota that the allowance may be, as a divisor. Each member has its own.
 const ALLOWANCE_DIVISOR: u64 = 8;
@@ -61,43 +66,95 @@ pub struct Disk {
     /// True if this member has too little free disk space.
     pub is_low: bool,
     /// True if the disk has less than twice the free space that is needed.
-    pub(super) is_filling: bool,
-    pub(super) allowance_bytes: u64,
+    pub(crate) is_filling: bool,
+    allowance_bytes: u64,
     shortage: Option<SpaceLimit>,
     /// A limit that is so near that its alarm would not end.
     near: Option<SpaceLimit>,
     room_bytes: Option<u64>,
 }
 
+/// The space of this member, and the limit that the whole cluster has reached.
+#[derive(Default)]
+pub struct Space {
+    /// The disk at its last measurement.
+    pub disk: Disk,
+    /// `None` if the host has no disk to measure.
+    reserve: Option<Reserve>,
+    allowance: Allowance,
+    /// Size that all orders could reach according to that measurement, in bytes. `None` during a shortage,
+    /// for which the alarms decide.
+    pub(crate) order_capacity: Option<u64>,
+    limit: Option<SpaceLimit>,
+}
+
+impl Space {
+    /// Returns the limit that refuses additional data according to the last measurement, if any.
+    pub fn limit(&self) -> Option<SpaceLimit> {
+        self.limit
+    }
+
+    /// Describes the client whose sessions and locks a shortage of space refuses first, if there is one.
+    pub fn reserve_exhaustion(&self) -> Option<Exhaustion> {
+        self.limit.and_then(|_| self.allowance.exhaustion())
+    }
+
+    pub(crate) fn new(limits: Option<DiskLimits>) -> Space {
+        Space { reserve: limits.map(|limits| limits.reserve), ..Space::default() }
+    }
+
+    /// Follows the alarms of all members.
+    pub(crate) fn follow(&mut self, own: NodeId, replica: &Replica<Machine>) {
+        self.limit = self.disk.reached_limit(own, self.disk.shortage(), replica);
+        // A lasting alarm has etcd's rules, which have no exception for leases.
+        let is_lasting = !replica.machine().lasting_alarms().is_empty();
+        self.allowance.bytes = if is_lasting { 0 } else { self.disk.allowance_bytes };
+    }
+}
+
 impl Context<'_> {
+    /// Takes the next measurement of the disk.
+    pub(crate) fn on_disk_measured(&mut self, measured: Measurement, limits: &DiskLimits) {
+        let space = &mut self.kernel.space;
+        let state = self.replica.machine();
+        space.disk = space.disk.after(measured, limits);
+        let reusable = state.keyspaces().order_usage().total() + measured.dead_bytes;
+        space.order_capacity =
+            space.disk.shortage().is_none().then(|| space.disk.room_bytes().saturating_add(reusable));
+
+        space.follow(self.config.id, self.replica);
+        if space.limit.is_some() {
+            let count = |records: Records, holder: &[String]| records.count(holder, state.models());
+            space.allowance.on_measured(self.now, self.config.request_timeout, measured.state_bytes, count);
+        } else {
+            space.allowance.reset();
+        }
+    }
+
     /// Returns the limit that refuses additional data now, if any.
-    pub(in crate::member) fn space_limit(&self) -> Option<SpaceLimit> {
-        let disk = &self.services.maintenance.disk;
-        let is_low = |limits: DiskLimits| {
-            self.env.disk_space(self.state(), &disk.measured).is_low(limits.reserve, false)
-        };
-        let has_become_low = || disk.is_filling && self.config.maintenance.disk.is_some_and(is_low);
+    pub(crate) fn space_limit(&self) -> Option<SpaceLimit> {
+        let Space { disk, reserve, .. } = &self.kernel.space;
+        let is_low = |reserve| self.env.disk_space(self.state(), &disk.measured).is_low(reserve, false);
+        let has_become_low = || disk.is_filling && reserve.is_some_and(is_low);
         let shortage = disk.shortage.or_else(|| has_become_low().then_some(SpaceLimit::DiskReserve));
         disk.reached_limit(self.config.id, shortage, self.replica)
     }
 
     /// Admits a write of this call's client, or returns the limit that refuses it.
-    pub(in crate::member) fn check_space(&self, growth: Growth) -> Result<(), SpaceLimit> {
+    pub(crate) fn check_space(&self, growth: Growth) -> Result<(), SpaceLimit> {
         self.check_space_for(&self.holder(), growth, None)
     }
 
     /// Same as [`Context::check_space`], for any client. `records` is the kind of the only record that the
     /// write creates, which lets the holder get the space back when that ends.
-    pub(in crate::member) fn check_space_for(
+    pub(crate) fn check_space_for(
         &self,
         holder: &Holder,
         growth: Growth,
         records: Option<Records>,
     ) -> Result<(), SpaceLimit> {
         let limit = if growth == Growth::None { None } else { self.space_limit() };
-        limit
-            .filter(|_| !self.services.maintenance.allowance.admit(holder, growth, records))
-            .map_or(Ok(()), Err)
+        limit.filter(|_| !self.kernel.space.allowance.admit(holder, growth, records)).map_or(Ok(()), Err)
     }
 }
 
@@ -133,12 +190,12 @@ impl Disk {
 
     /// True if the storage engine should free all the space that it can. It begins before a limit is reached,
     /// so that dead data alone does not raise an alarm.
-    pub(super) fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.near.is_some()
     }
 
     /// Returns the state after the next measurement.
-    pub(super) fn after(&self, measured: Measurement, limits: &DiskLimits) -> Disk {
+    fn after(&self, measured: Measurement, limits: &DiskLimits) -> Disk {
         let space = measured.space;
         let is_reached = |limit, with_margin| match limit {
             SpaceLimit::DiskReserve => space.is_low(limits.reserve, with_margin),
@@ -170,7 +227,7 @@ impl Disk {
 
     /// Returns the limit of the whole cluster. An alarm does not record its cause, but states have similar
     /// sizes. So those of other members count for a quota only if this member is near it too.
-    pub(super) fn reached_limit(
+    fn reached_limit(
         &self,
         own: NodeId,
         shortage: Option<SpaceLimit>,

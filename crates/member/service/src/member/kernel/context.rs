@@ -2,11 +2,11 @@
 //!
 //! A method that returns [`Poll::Pending`] has arranged for the task to be polled again.
 
-use super::requests::{self, ToReplica};
 use super::sharing::{Account, CHECK_INTERVAL, Client, Proposal, Share, work_of_bytes};
 use super::tasks::{TaskState, Tasks, is_job};
+use super::tickets::{ToReplica, barrier};
 use super::{
-    AuditResult, Caller, Config, Effect, EffectTicket, Environment, Message, Notice, Outbox, Output,
+    AuditResult, Caller, Config, Effect, EffectTicket, Environment, Kernel, Message, Notice, Outbox, Output,
     Rejection, Response, Services, TaskId, Ticket,
 };
 use crate::Machine;
@@ -25,12 +25,14 @@ use synod_replica::{ClientError, Readiness, Replica, Reply};
 const REPORT_WORK: Duration = Duration::from_micros(500);
 
 /// The fields can be borrowed separately.
-pub(super) struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub now: Time,
     pub config: &'a Config,
     /// For reading, and for what the data models record for their services. Only the host steps it.
     pub replica: &'a mut Replica<Machine>,
     pub env: &'a mut dyn Environment,
+    pub kernel: &'a mut Kernel,
+    /// The state of the APIs. Each uses only its own.
     pub services: &'a mut Services,
     pub out: &'a mut Outbox,
     /// For spawning and waking other tasks.
@@ -41,7 +43,7 @@ pub(super) struct Context<'a> {
 
 /// State of the member at the beginning of a run.
 #[derive(Default)]
-pub(super) struct Conditions {
+pub(crate) struct Conditions {
     pub has_started: bool,
     pub is_trusted: bool,
     /// True if the log is damaged, so that the state receives no more entries.
@@ -57,7 +59,7 @@ pub(super) struct Conditions {
 
 impl Conditions {
     /// Reads the replica, and wakes the tasks that a change concerns.
-    pub(super) fn update(&mut self, replica: &Replica<Machine>, tasks: &mut Tasks) {
+    pub(crate) fn update(&mut self, replica: &Replica<Machine>, tasks: &mut Tasks) {
         let log = replica.log_status();
         let is_trusted = replica.is_state_trusted();
         let new = Conditions {
@@ -89,18 +91,18 @@ impl Conditions {
 /// The state.
 impl Context<'_> {
     /// Returns the applied state, which may be stale.
-    pub(super) fn state(&self) -> &Machine {
+    pub(crate) fn state(&self) -> &Machine {
         self.replica.machine()
     }
 
     /// True unless the state is in quarantine, where it may be empty, old or wrong.
-    pub(super) fn is_trusted(&self) -> bool {
+    pub(crate) fn is_trusted(&self) -> bool {
         self.conditions.is_trusted
     }
 
     /// Reports that the state cannot be read, which begins a quarantine. That is not so for a read that has
     /// only [missed the caches](Context::without_waiting), whose result is dropped.
-    pub(super) fn on_state_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
+    pub(crate) fn on_state_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
         if self.state().map().has_missed() {
             return Rejection::Damaged;
         }
@@ -113,7 +115,7 @@ impl Context<'_> {
 
     /// Same as [`Context::on_state_error`], for the error of a view. It may be that of a state which has been
     /// repaired since. The replica notices damage of the current one by itself.
-    pub(super) fn on_view_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
+    pub(crate) fn on_view_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
         match error {
             ModelError::Map(_) if self.state().map().engine().damage().is_none() => Rejection::Damaged,
             error => self.on_state_error(what, error),
@@ -121,11 +123,11 @@ impl Context<'_> {
     }
 
     /// Returns the best estimate of the time since 1970.
-    pub(super) fn wall_time(&self) -> Duration {
+    pub(crate) fn wall_time(&self) -> Duration {
         self.env.wall_clock().time(self.now)
     }
 
-    pub(super) fn notify(&mut self, notice: Notice) {
+    pub(crate) fn notify(&mut self, notice: Notice) {
         self.out.notices.push(notice);
     }
 }
@@ -133,7 +135,7 @@ impl Context<'_> {
 /// Requests to the replica, and effects.
 impl Context<'_> {
     /// Submits a request unless `pending` has its ticket, and waits for the reply. That empties `pending`.
-    pub(super) fn request<T, R: Into<ToReplica<T>>>(
+    pub(crate) fn request<T, R: Into<ToReplica<T>>>(
         &mut self,
         pending: &mut Option<Ticket<T>>,
         request: impl FnOnce() -> R,
@@ -145,21 +147,21 @@ impl Context<'_> {
     }
 
     /// Waits until this member has applied all writes that were acknowledged before the first poll.
-    pub(super) fn barrier(&mut self, pending: &mut Option<Ticket>) -> Poll<Result<(), ClientError>> {
-        self.request(pending, requests::barrier)
+    pub(crate) fn barrier(&mut self, pending: &mut Option<Ticket>) -> Poll<Result<(), ClientError>> {
+        self.request(pending, barrier)
     }
 
     /// Submits a request. Its reply wakes this task, which must take it or [forget](Context::forget) it.
     ///
     /// A client's command first waits for the window of proposals, where other kinds of requests overtake it.
     /// It fails with [`ClientError::Busy`] if that takes too long, and is dropped if the call ends.
-    pub(super) fn submit<T>(&mut self, request: impl Into<ToReplica<T>>) -> Ticket<T> {
+    pub(crate) fn submit<T>(&mut self, request: impl Into<ToReplica<T>>) -> Ticket<T> {
         self.submit_as(self.task.id, request.into(), Duration::ZERO)
     }
 
     /// Same as [`Context::submit`], for a command whose execution takes this much additional work. `receiver`
     /// gets the reply, even if the command is dropped.
-    pub(super) fn submit_as<T>(
+    pub(crate) fn submit_as<T>(
         &mut self,
         receiver: TaskId,
         request: ToReplica<T>,
@@ -174,7 +176,7 @@ impl Context<'_> {
     }
 
     /// Same as [`Context::submit_as`], but the command waits for the window even if this task is a job.
-    pub(super) fn submit_in_turn<T>(
+    pub(crate) fn submit_in_turn<T>(
         &mut self,
         receiver: TaskId,
         ToReplica { request, selector }: ToReplica<T>,
@@ -192,7 +194,7 @@ impl Context<'_> {
 
     /// Waits for a turn in the window of proposals, for a command that a job will submit in the same run.
     /// Fails with [`ClientError::Busy`] at the time `expires`.
-    pub(super) fn window_turn(
+    pub(crate) fn window_turn(
         &mut self,
         pending: &mut Option<Ticket>,
         work: Duration,
@@ -213,25 +215,25 @@ impl Context<'_> {
     }
 
     /// Waits for the reply with this ticket.
-    pub(super) fn reply<T>(&mut self, ticket: Ticket<T>) -> Poll<Result<T, ClientError>> {
+    pub(crate) fn reply<T>(&mut self, ticket: Ticket<T>) -> Poll<Result<T, ClientError>> {
         let replies = &mut self.task.replies;
         let reply = replies.iter().position(|it| it.ticket == ticket.id).and_then(|at| replies.remove(at));
         reply.map_or(Poll::Pending, |reply| Poll::Ready(ticket.result(reply.outcome)))
     }
 
     /// Takes the oldest reply, for a task with many requests.
-    pub(super) fn next_reply(&mut self) -> Option<Reply<Machine>> {
+    pub(crate) fn next_reply(&mut self) -> Option<Reply<Machine>> {
         self.task.replies.pop_front()
     }
 
     /// Discards the reply to a request.
-    pub(super) fn forget<T>(&mut self, ticket: Ticket<T>) {
+    pub(crate) fn forget<T>(&mut self, ticket: Ticket<T>) {
         self.tasks.close_ticket(ticket.id);
         self.task.replies.retain(|reply| reply.ticket != ticket.id);
     }
 
     /// Starts an effect unless `pending` has its ticket, and waits for the result. That empties `pending`.
-    pub(super) fn effect<T: 'static>(
+    pub(crate) fn effect<T: 'static>(
         &mut self,
         pending: &mut Option<EffectTicket<T>>,
         effect: impl FnOnce(EffectTicket<T>) -> Effect,
@@ -243,7 +245,7 @@ impl Context<'_> {
     }
 
     /// Starts an effect. Its completion wakes this task, and the end of the task abandons it.
-    pub(super) fn start<T>(&mut self, effect: impl FnOnce(EffectTicket<T>) -> Effect) -> EffectTicket<T> {
+    pub(crate) fn start<T>(&mut self, effect: impl FnOnce(EffectTicket<T>) -> Effect) -> EffectTicket<T> {
         if self.task.share == Share::Probe {
             self.charge(REPORT_WORK);
         }
@@ -253,14 +255,14 @@ impl Context<'_> {
     }
 
     /// Creates the ticket for work whose completion wakes this task.
-    pub(super) fn expect_completion<T>(&mut self) -> EffectTicket<T> {
+    pub(crate) fn expect_completion<T>(&mut self) -> EffectTicket<T> {
         let ticket = EffectTicket::new(self.tasks.ticket(Some(self.task.id)));
         self.task.effects.insert(ticket.id(), None);
         ticket
     }
 
     /// Waits for the result of the effect with this ticket.
-    pub(super) fn completion<T: 'static>(&mut self, ticket: EffectTicket<T>) -> Poll<T> {
+    pub(crate) fn completion<T: 'static>(&mut self, ticket: EffectTicket<T>) -> Poll<T> {
         let Some(completion) = self.task.effects.get_mut(&ticket.id()).and_then(Option::take) else {
             return Poll::Pending;
         };
@@ -269,12 +271,12 @@ impl Context<'_> {
     }
 
     /// Starts an effect whose result does not matter. It is never abandoned.
-    pub(super) fn emit(&mut self, effect: Effect) {
+    pub(crate) fn emit(&mut self, effect: Effect) {
         self.out.effects.push((self.task.id, self.tasks.ticket(None), effect));
     }
 
     /// Abandons an effect.
-    pub(super) fn abandon<T>(&mut self, ticket: EffectTicket<T>) {
+    pub(crate) fn abandon<T>(&mut self, ticket: EffectTicket<T>) {
         self.tasks.close_ticket(ticket.id());
         self.out.abandoned.extend(self.task.effects.remove(&ticket.id()).map(|_| ticket.id()));
     }
@@ -283,12 +285,12 @@ impl Context<'_> {
 /// Waiting. Each wake-up happens once, so a task asks again in every poll for what it still needs.
 impl Context<'_> {
     /// Returns the id by which others can [wake](Tasks::wake) this task.
-    pub(super) fn id(&self) -> TaskId {
+    pub(crate) fn id(&self) -> TaskId {
         self.task.id
     }
 
     /// Waits until a time.
-    pub(super) fn until(&mut self, time: Time) -> Poll<()> {
+    pub(crate) fn until(&mut self, time: Time) -> Poll<()> {
         if self.now >= time {
             return Poll::Ready(());
         }
@@ -297,12 +299,12 @@ impl Context<'_> {
     }
 
     /// Polls this task again at a time, or in a later run if that has passed.
-    pub(super) fn wake_at(&mut self, time: Time) {
+    pub(crate) fn wake_at(&mut self, time: Time) {
         self.tasks.waits.set_timer(self.task, time);
     }
 
     /// Waits until this member has applied the log up to `index`.
-    pub(super) fn applied(&mut self, index: Index) -> Poll<()> {
+    pub(crate) fn applied(&mut self, index: Index) -> Poll<()> {
         if self.replica.applied() >= index {
             return Poll::Ready(());
         }
@@ -311,40 +313,40 @@ impl Context<'_> {
     }
 
     /// Polls this task again when the leader, the epoch or [`Conditions::is_draining`] changes.
-    pub(super) fn wake_on_leader_change(&mut self) {
+    pub(crate) fn wake_on_leader_change(&mut self) {
         self.tasks.waits.follow_leader(self.task.id);
     }
 
     /// Polls this task first in the next run, without causing one. A job follows the state in this way.
-    pub(super) fn wake_on_next_run(&mut self) {
+    pub(crate) fn wake_on_next_run(&mut self) {
         self.tasks.waits.follow_run(self.task.id);
     }
 
     /// Lets the host and other tasks run before this one continues.
-    pub(super) fn yield_now<T>(&mut self) -> Poll<T> {
+    pub(crate) fn yield_now<T>(&mut self) -> Poll<T> {
         self.tasks.defer(self.task.id);
         Poll::Pending
     }
 
     /// Waits for the permission to make one step that may take milliseconds. Such steps take turns.
-    pub(super) fn long_step(&mut self) -> Poll<()> {
+    pub(crate) fn long_step(&mut self) -> Poll<()> {
         self.tasks.long_step(self.task)
     }
 }
 
 /// The client of a call.
 impl Context<'_> {
-    pub(super) fn caller(&self) -> &Caller {
+    pub(crate) fn caller(&self) -> &Caller {
         &self.task.caller
     }
 
     /// Returns the identity that admission has verified.
-    pub(super) fn login(&self) -> &Login {
+    pub(crate) fn login(&self) -> &Login {
         &self.task.login
     }
 
     /// Checks a permission with the users and roles that this member has now.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         permission: impl FnOnce(&Auth, Option<&str>) -> Result<(), AuthError>,
     ) -> Result<(), AuthError> {
@@ -354,42 +356,42 @@ impl Context<'_> {
 
     /// Passes admission again before the next poll, with a new policy. The call must have no change in
     /// progress, because a rejection may say that nothing was done.
-    pub(super) fn readmit<T>(&mut self) -> Poll<T> {
+    pub(crate) fn readmit<T>(&mut self) -> Poll<T> {
         self.task.needs_admission = true;
         self.tasks.wake(self.task.id);
         Poll::Pending
     }
 
     /// Sets the result for the audit log. A call needs this if its response is an error of its own API.
-    pub(super) fn audit(&mut self, result: AuditResult) {
+    pub(crate) fn audit(&mut self, result: AuditResult) {
         self.task.audit = Some(result);
     }
 
     /// Takes the client's next message. A new one wakes the task.
-    pub(super) fn next_message(&mut self) -> Option<Message> {
+    pub(crate) fn next_message(&mut self) -> Option<Message> {
         self.task.messages.pop_front()
     }
 
     /// Sends a response that is not the last.
-    pub(super) fn send(&mut self, response: Response) {
+    pub(crate) fn send(&mut self, response: Response) {
         self.task.unread += 1;
         self.out.outputs.push((self.task.id, Output::Part(response)));
     }
 
     /// Waits until the client has taken all responses. This is the backpressure of a stream.
-    pub(super) fn credit(&self) -> Poll<()> {
+    pub(crate) fn credit(&self) -> Poll<()> {
         if self.task.unread == 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 
 /// The client's share of work and memory. The time of each poll is charged automatically.
 impl Context<'_> {
-    pub(super) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.task.account.client
     }
 
     /// Charges this call and its connection to a user whose login was verified.
-    pub(super) fn charge_to(&mut self, user: &str) {
+    pub(crate) fn charge_to(&mut self, user: &str) {
         if self.caller().last_user.as_deref() == Some(user) {
             return;
         }
@@ -401,13 +403,13 @@ impl Context<'_> {
     }
 
     /// Charges the client for work that this poll causes elsewhere.
-    pub(super) fn charge(&mut self, work: Duration) {
+    pub(crate) fn charge(&mut self, work: Duration) {
         self.task.charged += work;
     }
 
     /// Returns the time at which work that enters a queue now is dropped. It leaves a quarter of the client's
     /// remaining time, because an overloaded member would otherwise finish everything just too late.
-    pub(super) fn queue_deadline(&self) -> Time {
+    pub(crate) fn queue_deadline(&self) -> Time {
         // A call may have to clean up after its deadline.
         let deadline = self.caller().deadline.filter(|deadline| *deadline > self.now);
         let left = deadline.map_or(self.config.request_timeout, |it| it.since(self.now));
@@ -415,12 +417,12 @@ impl Context<'_> {
     }
 
     /// True if the client has memory for a response of this size, in bytes.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.env.has_room(self.task.caller.connection, self.with_copies(bytes))
     }
 
     /// Waits until the client [has room](Context::has_room).
-    pub(super) fn room(&mut self, bytes: usize) -> Poll<()> {
+    pub(crate) fn room(&mut self, bytes: usize) -> Poll<()> {
         if self.has_room(bytes) {
             self.tasks.room_waiters.leave(self.task.place.take());
             return Poll::Ready(());
@@ -432,14 +434,14 @@ impl Context<'_> {
 
     /// Counts the next response as unread while it is on its way to the front end, and charges for sending
     /// it.
-    pub(super) fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         self.charge(work_of_bytes(bytes));
         self.env.reserve(self.task.caller.connection, self.task.id, self.with_copies(bytes));
     }
 
     /// Waits until the call has at least this much working memory. It keeps that until its end or its
     /// release.
-    pub(super) fn hold(&mut self, bytes: usize) -> Poll<()> {
+    pub(crate) fn hold(&mut self, bytes: usize) -> Poll<()> {
         if bytes <= self.task.held {
             return Poll::Ready(());
         }
@@ -461,7 +463,7 @@ impl Context<'_> {
     }
 
     /// Gives up the call's working memory, or its wait for it.
-    pub(super) fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.tasks.room_waiters.leave(self.task.place.take());
         if mem::take(&mut self.task.held) > 0 {
             self.tasks.overdrawn.take_if(|id| *id == self.task.id);

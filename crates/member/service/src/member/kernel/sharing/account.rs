@@ -1,14 +1,10 @@
 //! The account to which a call's work is charged.
 
-use crate::member::{Caller, Config, ConnectionId, Request, consul};
+use crate::member::{Caller, ConnectionId};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::fmt;
 use std::sync::Arc;
 use synod_auth::Auth;
-use synod_etcd::service::RpcKind;
-
-/// Ends of the names of the HTTP routes that keep a session, a claim, a node or a check alive.
-const RENEWAL_ROUTES: [&str; 5] = ["/renew", "/renew/", "/heartbeat", "/check/pass/", "/check/update/"];
 
 /// The unit of fairness. More hosts or connections do not give a client a larger share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,24 +72,6 @@ impl Default for Host {
 }
 
 impl Share {
-    /// Returns the share of a request, if its client is an ordinary user.
-    pub(in crate::member) fn of(request: &Request) -> Share {
-        let is_renewal = |route: &str| RENEWAL_ROUTES.iter().any(|end| route.ends_with(end));
-        match request {
-            Request::Etcd(call) => match call.rpc.kind {
-                RpcKind::Pipelined => Share::Renewal,
-                RpcKind::Health { .. } => Share::Probe,
-                _ if call.rpc.route.name == "/etcdserverpb.Maintenance/Status" => Share::Probe,
-                _ => Share::Ordinary,
-            },
-            Request::Http(request) if request.route.is_monitoring() => Share::Probe,
-            Request::Http(request) if is_renewal(request.route.name) => Share::Renewal,
-            Request::Consul(consul::Request::Http { route, .. }) if is_renewal(route.name) => Share::Renewal,
-            Request::Link(_) => Share::Link,
-            _ => Share::Ordinary,
-        }
-    }
-
     pub(super) fn weight(self) -> u32 {
         match self {
             Share::Ordinary | Share::Link => 8,
@@ -104,36 +82,7 @@ impl Share {
 }
 
 impl Account {
-    /// Returns the account of a new call. Verifying its proof is work too, so until then it counts as the
-    /// user who last logged in on its connection.
-    pub(in crate::member) fn of(
-        request: &Request,
-        caller: &Caller,
-        config: &Config,
-        users: &Auth,
-    ) -> Account {
-        let share = Share::of(request);
-        let user = match request {
-            // Only the queries of an agent have a user of their own.
-            Request::Consul(consul::Request::Dns { .. })
-                if caller.proof.is_none() && caller.certificate.is_none() =>
-            {
-                config.consul.dns_user.as_deref().map(Arc::from)
-            }
-            _ => caller.last_user.as_ref().or(caller.certificate.as_ref()).cloned(),
-        };
-        let needs_login = match request {
-            Request::ZooKeeper(_) => !config.zookeeper.allows_anonymous,
-            _ => !matches!(share, Share::Probe | Share::Link),
-        };
-        match user {
-            Some(user) => Account::of_user(share, user, caller, users),
-            None if needs_login && users.is_enabled() => Account::of_stranger(caller),
-            None => Account { share, ..Account::of_stranger(caller) },
-        }
-    }
-
-    pub(in crate::member) fn of_user(share: Share, user: Arc<str>, caller: &Caller, users: &Auth) -> Account {
+    pub(crate) fn of_user(share: Share, user: Arc<str>, caller: &Caller, users: &Auth) -> Account {
         let is_admin =
             share == Share::Ordinary && users.is_enabled() && users.check_admin(Some(&user)).is_ok();
         Account {
@@ -144,7 +93,7 @@ impl Account {
         }
     }
 
-    pub(in crate::member) fn of_stranger(caller: &Caller) -> Account {
+    pub(crate) fn of_stranger(caller: &Caller) -> Account {
         let host = caller.host();
         Account { share: Share::Stranger, client: Client::Address(host), host, connection: caller.connection }
     }
