@@ -2,6 +2,7 @@
 //! modules, impure APIs in pure crates, and licences of all dependencies.
 
 mod imports;
+mod member;
 
 use imports::Imports;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 pub(super) use super::tickets::{ToReplica, barrier};
 
 use super::tickets::Selector;
-use crate::{Machine, Query, Response, selector};
+use crate::{Machine, Response, selector};
 use bytes::Bytes;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::transactions::groups::LastReport;

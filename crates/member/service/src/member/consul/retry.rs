@@ -1,8 +1,7 @@
 //! Requests to the replica that outlast an election.
 
 use crate::member::quotas::Quota;
-use crate::member::sharing::work_of_keys;
-use crate::member::trial::{Bound, Measured};
+use crate::member::trial::{Bound, Demand, Grant, Trial};
 use crate::member::{Context, Rejection, Ticket, requests};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -36,10 +35,7 @@ pub(super) struct Retry {
     barrier: Option<Ticket>,
     renewal: Option<Ticket<Option<LeaseTime>>>,
     proposal: Option<Ticket<synod_consul::Response>>,
-    /// Work of the command in progress, once it is measured.
-    work: Option<Duration>,
-    /// True if it has exceeded the limits that its trial has paid for.
-    needs_full_limits: bool,
+    trial: Trial,
     attempts: Attempts,
 }
 
@@ -74,25 +70,19 @@ impl Retry {
     ) -> Poll<Result<synod_consul::Response, Rejection>> {
         let is_deletion = deletes_trees(command);
         let limits = if is_deletion { cx.config.consul.deletion_limits() } else { cx.config.consul.limits };
-        let work = match self.work {
-            Some(work) => work,
-            None => match ready!(cx.measure(|cx| cx.state().consul().trial(command, author, limits))) {
-                // The deletion of a tree, and all that keeps a session or a check current, only wait longer.
-                Measured { result: None, .. } if matches!(command, Command::Txn { ops } if ops.len() > 1) => {
-                    return Poll::Ready(Ok(Err(Refusal::TooMuch(Limit::Keys))));
-                }
-                Measured { result, work, .. } => *self.work.insert(work + work_of_keys(result.unwrap_or(0))),
-            },
+        let is_txn = matches!(command, Command::Txn { ops } if ops.len() > 1);
+        let demand = |keys: Option<u64>| {
+            // The deletion of a tree, and all that keeps a session or a check current, only wait longer.
+            let keys = keys.or((!is_txn).then_some(0)).ok_or(Refusal::TooMuch(Limit::Keys))?;
+            let limits = Bound { keys: limits.records_max, bytes: limits.bytes_max };
+            Ok(Demand { keys, limits, may_grow: is_txn, holds_result: is_txn && !is_deletion })
+        };
+        let run = |cx: &mut Context<'_>| cx.state().consul().trial(command, author, limits);
+        let Grant { work, limits: bound, .. } = match ready!(self.trial.poll(cx, run, demand)) {
+            Ok(grant) => grant,
+            Err(refusal) => return Poll::Ready(Ok(Err(refusal))),
         };
 
-        let full = Bound { keys: limits.records_max, bytes: limits.bytes_max };
-        let (bound, work) = match command {
-            _ if self.needs_full_limits => (full, work.max(full.work())),
-            Command::Txn { ops } if ops.len() > 1 => (full.within(work), work),
-            _ => (full, work),
-        };
-        let is_txn = matches!(command, Command::Txn { ops } if ops.len() > 1);
-        ready!(cx.hold(if is_txn && !is_deletion { full.result_bytes(work) } else { 0 }));
         let limits = Limits { records_max: bound.keys, bytes_max: bound.bytes, ..limits };
         let submit = |cx: &mut Context<'_>| {
             let proposal =
@@ -104,15 +94,14 @@ impl Retry {
             cx.submit_as(cx.id(), request, work)
         };
         let result = ready!(self.attempts.poll(cx, &mut self.proposal, false, submit));
-        self.needs_full_limits = bound != full && matches!(result, Ok(Err(Refusal::TooMuch(_))));
-        if self.needs_full_limits {
+        if matches!(result, Ok(Err(Refusal::TooMuch(_)))) && self.trial.maybe_raise() {
             return self.propose(cx, command, author, users_revision);
         }
         if cx.task.held > 0 {
             cx.reserve(cx.task.held);
             cx.release();
         }
-        self.work = None;
+        self.trial = Trial::default();
         Poll::Ready(match result {
             Ok(Err(Refusal::TooMuch(_))) if is_deletion => Ok(Err(Refusal::TooMuch(Limit::DeleteBuffer))),
             result => result.map_err(Rejection::Replica),

@@ -12,10 +12,10 @@ use super::{
 };
 use crate::Query;
 use crate::member::logins::Hashing;
-use crate::member::sharing::{work_of_bytes, work_of_keys};
+use crate::member::sharing::work_of_bytes;
 use crate::member::space::Records;
 use crate::member::tickets::select;
-use crate::member::trial::{Bound, Measured};
+use crate::member::trial::{Bound, Demand, Grant, Trial};
 use crate::member::{
     self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, requests, standing,
 };
@@ -57,17 +57,8 @@ pub(super) struct Operation {
     users: Option<u64>,
     /// Present if a transaction may read ranges at earlier revisions.
     past_reads: Option<Box<PastReads>>,
-    limits: Limits,
+    trial: Trial,
     stage: Stage,
-}
-
-/// The limits in the entry of a command. [`crate::member::trial`] explains them.
-#[derive(Clone, Copy, PartialEq)]
-enum Limits {
-    Configured,
-    Lowered,
-    /// The lowered ones were exceeded.
-    Raised,
 }
 
 /// The stages in the order of execution. After its authorization, an operation takes one of the branches.
@@ -184,7 +175,7 @@ impl Operation {
             guard: None,
             users: None,
             past_reads: None,
-            limits: Limits::Configured,
+            trial: Trial::default(),
             stage: BEGINNING,
         }
     }
@@ -194,10 +185,7 @@ impl Operation {
         loop {
             self.stage = match ready!(self.advance(cx)) {
                 Err(refusal) if refusal == Refusal::AUTH_CHANGED && self.restarts() => BEGINNING,
-                Err(refusal)
-                    if self.limits == Limits::Lowered && self.is_proposed() && exceeds_entry(&refusal) =>
-                {
-                    self.limits = Limits::Raised;
+                Err(refusal) if self.is_proposed() && exceeds_entry(&refusal) && self.trial.maybe_raise() => {
                     BEGINNING
                 }
                 Ok(Response::Message(message, _)) if !self.reserve_room(cx, &message) => {
@@ -415,10 +403,10 @@ impl Operation {
                     Command::Txn(txn) => ready!(begin_past_reads(cx, txn)),
                     _ => None,
                 };
-                let (stage, limits) = ready!(self.propose(cx, command))?;
+                let grant = ready!(try_command(cx, &mut self.trial, command, self.is_nested))?;
+                let stage = self.propose(cx, command, grant)?;
                 self.past_reads = past_reads;
-                self.limits = limits;
-                if !self.restarts() && limits != Limits::Lowered {
+                if !self.restarts() && !self.trial.is_lowered() {
                     // The command shares the memory of a whole network buffer.
                     self.body = Body::Absent;
                     self.encoded = None;
@@ -427,7 +415,8 @@ impl Operation {
             }
             Body::Grant(request) => {
                 let command = with_service(cx, |service| service.grant(*request))?;
-                ready!(self.propose(cx, &command))?.0
+                let grant = ready!(try_command(cx, &mut self.trial, &command, self.is_nested))?;
+                self.propose(cx, &command, grant)?
             }
             Body::ChangeUsers(change) => match &**change {
                 Change::UserChangePassword(request) => {
@@ -462,39 +451,10 @@ impl Operation {
         }))
     }
 
-    fn propose(&self, cx: &mut Context<'_>, command: &Command) -> Poll<Result<(Stage, Limits), Refusal>> {
+    fn propose(&self, cx: &mut Context<'_>, command: &Command, grant: Grant) -> Result<Stage, Refusal> {
         let mut limits = cx.config.etcd.command_limits;
-        let Measured { result, work, .. } =
-            ready!(cx.measure(|cx| cx.state().store().trial(command, cx.login().name(), limits)));
-        // Common transactions name too few values to read much.
-        let may_grow =
-            matches!((command, &result), (Command::Txn(_), Some(Ok(cost))) if *cost >= 3 * VALUE_COST_MIN);
-        let mut work = match result {
-            Some(Ok(cost)) => work + work_of_keys(cost),
-            Some(Err(Error::Refused(refusal))) => return Poll::Ready(Err(refusal)),
-            None if matches!(command, Command::Txn(_)) => {
-                return Poll::Ready(Err(Refusal::TXN_PASSES_DELETED_KEYS));
-            }
-            // A deletion leaves a run of deleted keys, which later ones jump over. If the state cannot be
-            // read, the member finds that when it executes the command.
-            None | Some(Err(_)) => work,
-        };
-
-        let full = Bound { keys: limits.txn_cost_max, bytes: limits.result_bytes_max };
-        let mut kind = self.limits;
-        if kind == Limits::Raised {
-            work = work.max(full.work());
-        } else if may_grow {
-            let lowered = full.within(work);
-            limits.txn_cost_max = lowered.keys;
-            limits.result_bytes_max = lowered.bytes;
-            kind = if lowered == full { Limits::Configured } else { Limits::Lowered };
-        }
-
-        // A lock would keep that memory while it waits for its holder.
-        if matches!(command, Command::Txn(_)) && !self.is_nested {
-            ready!(cx.hold(full.result_bytes(work)));
-        }
+        limits.txn_cost_max = grant.limits.keys;
+        limits.result_bytes_max = grant.limits.bytes;
         let records = matches!(command, Command::LeaseGrant(_)).then_some(Records::Of(&LEASES));
         cx.check_space_for(&cx.holder(), command.growth(), records).map_err(Rejection::NoSpace)?;
 
@@ -507,7 +467,7 @@ impl Operation {
         if matches!(command, Command::LeaseGrant(_)) {
             request = cx.allot(&LEASES, &cx.holder(), request);
         }
-        Poll::Ready(Ok((Stage::Proposing(cx.submit_as(cx.id(), request, work), None), kind)))
+        Ok(Stage::Proposing(cx.submit_as(cx.id(), request, grant.work), None))
     }
 
     /// Returns false for the result of a read if the client has too many unread responses.
@@ -538,6 +498,39 @@ impl Operation {
     fn is_unary_use_of_store(&self) -> bool {
         self.rpc.kind == RpcKind::Unary && !matches!(self.body, Body::Host(_))
     }
+}
+
+/// Passes the trial of a command.
+fn try_command(
+    cx: &mut Context<'_>,
+    trial: &mut Trial,
+    command: &Command,
+    is_nested: bool,
+) -> Poll<Result<Grant, Refusal>> {
+    let limits = cx.config.etcd.command_limits;
+    let is_txn = matches!(command, Command::Txn(_));
+    let demand = |result| {
+        let keys = match result {
+            Some(Ok(cost)) => cost,
+            Some(Err(Error::Refused(refusal))) => return Err(refusal),
+            None if is_txn => return Err(Refusal::TXN_PASSES_DELETED_KEYS),
+            // A deletion leaves a run of deleted keys, which later ones jump over. If the state cannot be
+            // read, the member finds that when it executes the command.
+            None | Some(Err(_)) => 0,
+        };
+        Ok(Demand {
+            keys,
+            limits: Bound { keys: limits.txn_cost_max, bytes: limits.result_bytes_max },
+            // Common transactions name too few values to read much.
+            may_grow: is_txn && keys >= 3 * VALUE_COST_MIN,
+            // A lock would keep that memory while it waits for its holder.
+            holds_result: is_txn && !is_nested,
+        })
+    };
+    let grant =
+        ready!(trial.poll(cx, |cx| cx.state().store().trial(command, cx.login().name(), limits), demand));
+    trial.forget();
+    Poll::Ready(grant)
 }
 
 fn change_users(cx: &mut Context<'_>, change: &Change, users: Option<u64>) -> Result<Stage, Refusal> {

@@ -1,12 +1,12 @@
 //! The findings that follow from one member's own facts.
 
 use super::facts::{
-    BackupFacts, CertificateFile, ClockFacts, DiskFacts, Exhaustion, Exposure, Facts, LoadFacts, Unit,
-    WorkFacts,
+    BackupFacts, CertificateFile, ClockFacts, DiskFacts, Exposure, Facts, LoadFacts, WorkFacts,
 };
 use super::findings::*;
 use crate::member::SpaceLimit;
 use crate::member::progress::Stall;
+use crate::member::quotas::{Exhaustion, Unit};
 use crate::member::standing::GroupRejection;
 use std::ops::Range;
 use std::time::Duration;

@@ -32,11 +32,52 @@ const SLACK_BYTES: u64 = 4 << 20;
 /// for a range.
 const HELD_BYTES_MIN: u64 = 2 << 20;
 
+/// The trial of one command. It runs once, however long the command then waits for its memory.
+#[derive(Default)]
+pub(crate) struct Trial {
+    /// The demand of the command, with the work and the size of the trial's reads.
+    found: Option<(Demand, Duration, usize)>,
+    limits: Limits,
+}
+
+/// The needs of a command, which its API derives from the result of the trial.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Demand {
+    /// Number of keys that its execution visits, in addition to the trial's reads.
+    pub keys: u64,
+    /// The configured limits for its entry.
+    pub limits: Bound,
+    /// True if it could read much more in a later state, so that its limits must be lowered.
+    pub may_grow: bool,
+    /// True if the call needs memory for a large result, which cannot wait once the command is proposed.
+    pub holds_result: bool,
+}
+
+/// The terms on which a command may be proposed.
+#[derive(Clone, Copy)]
+pub(crate) struct Grant {
+    /// The work that its client pays for.
+    pub work: Duration,
+    /// The limits for its entry.
+    pub limits: Bound,
+    /// Size of the pairs that the trial has read, in bytes.
+    pub read_bytes: usize,
+}
+
 /// The limits in the entry of a transaction.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bound {
     pub keys: u64,
     pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Limits {
+    #[default]
+    Configured,
+    Lowered,
+    /// The lowered ones were exceeded.
+    Raised,
 }
 
 /// The end of a trial.
@@ -49,21 +90,73 @@ pub(crate) struct Measured<T> {
     pub bytes: usize,
 }
 
+impl Trial {
+    /// Runs the trial unless it has ended, and waits for the memory of the command's result.
+    ///
+    /// `run` [must only read](synod_replica::model::SharedMap::measure). `demand` gets its result, or `None`
+    /// if it has visited too many entries, and may refuse the command.
+    pub(crate) fn poll<T, E>(
+        &mut self,
+        cx: &mut Context<'_>,
+        run: impl FnMut(&mut Context<'_>) -> T,
+        demand: impl FnOnce(Option<T>) -> Result<Demand, E>,
+    ) -> Poll<Result<Grant, E>> {
+        let (demand, reads, read_bytes) = match self.found {
+            Some(found) => found,
+            None => {
+                let Measured { result, work, bytes } = ready!(cx.measure(run));
+                *self.found.insert((demand(result)?, work, bytes))
+            }
+        };
+
+        let full = demand.limits;
+        let mut grant = Grant { work: reads + work_of_keys(demand.keys), limits: full, read_bytes };
+        if self.limits == Limits::Raised {
+            grant.work = grant.work.max(full.work());
+        } else if demand.may_grow {
+            grant.limits = full.within(grant.work);
+            self.limits = if grant.limits == full { Limits::Configured } else { Limits::Lowered };
+        }
+        if demand.holds_result {
+            ready!(cx.hold(full.result_bytes(grant.work)));
+        }
+        Poll::Ready(Ok(grant))
+    }
+
+    /// True if the last grant has lower limits than the configured ones.
+    pub(crate) fn is_lowered(&self) -> bool {
+        self.limits == Limits::Lowered
+    }
+
+    /// Handles an entry that has exceeded its limits. Returns true if the next grant has higher ones.
+    pub(crate) fn maybe_raise(&mut self) -> bool {
+        let was_lowered = self.is_lowered();
+        if was_lowered {
+            self.limits = Limits::Raised;
+        }
+        was_lowered
+    }
+
+    /// Makes the next poll run the trial again, on the state of that time.
+    pub(crate) fn forget(&mut self) {
+        self.found = None;
+    }
+}
+
 impl Bound {
     /// Returns these limits, lowered to about twice what this work pays for.
-    pub(crate) fn within(self, work: Duration) -> Bound {
+    fn within(self, work: Duration) -> Bound {
         let keys = 2 * keys_of(work);
         Bound { keys: keys.min(self.keys), bytes: (SLACK_BYTES + (keys << 10)).min(self.bytes) }
     }
 
-    /// Returns the memory to hold for the result of a transaction with this work, in bytes. It cannot wait
-    /// for room once it is proposed.
-    pub(crate) fn result_bytes(self, work: Duration) -> usize {
+    /// Returns the memory to hold for the result of a transaction with this work, in bytes.
+    fn result_bytes(self, work: Duration) -> usize {
         if keys_of(work) << 10 < HELD_BYTES_MIN { 0 } else { self.within(work).bytes as usize }
     }
 
     /// Returns the work of a transaction that reaches these limits.
-    pub(crate) fn work(self) -> Duration {
+    fn work(self) -> Duration {
         work_of_keys(self.keys + (self.bytes >> 10))
     }
 }
@@ -79,8 +172,8 @@ impl Context<'_> {
         self.state().map().clone().if_short(|| read(self))
     }
 
-    /// Runs a trial, which [must only read](synod_replica::model::SharedMap::measure).
-    pub(crate) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Self) -> T) -> Poll<Measured<T>> {
+    /// Runs a read as a trial, without a command. It [must only read](synod_replica::model::SharedMap::measure).
+    pub(crate) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Context<'_>) -> T) -> Poll<Measured<T>> {
         let long = Reads { entries: self.long_trial_entries(), bytes: u64::MAX };
         let map = self.state().map().clone();
         loop {

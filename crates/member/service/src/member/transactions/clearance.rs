@@ -5,6 +5,7 @@
 //! gets a job, which is charged to the client that has caused the work.
 
 use crate::member::sharing::{Account, Client, work_of_keys};
+use crate::member::trial::{self, Demand};
 use crate::member::{Context, Job, Ticket};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -19,8 +20,9 @@ const LONG_READ_MIN: Duration = Duration::from_millis(5);
 pub(in crate::member) struct Clearance {
     /// Time at which the work stops waiting.
     expires: Time,
-    /// The work that the trial has found, with the size of what it has read in bytes.
-    measured: Option<(Duration, usize)>,
+    trial: trial::Trial,
+    /// The work that the trial has found.
+    work: Duration,
     turn: Option<Ticket>,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct TrialJob {
 
 impl Clearance {
     pub(in crate::member) fn new(expires: Time) -> Clearance {
-        Clearance { expires, measured: None, turn: None }
+        Clearance { expires, trial: trial::Trial::default(), work: Duration::ZERO, turn: None }
     }
 
     /// Runs the trial, unless it has ended. Returns the size of what it has read, in bytes.
@@ -40,14 +42,12 @@ impl Clearance {
         cx: &mut Context<'_>,
         trial: &Trial,
     ) -> Poll<Result<usize, TrialError>> {
-        if self.measured.is_none() {
-            let Poll::Ready(measured) = cx.measure(|cx| trial.run(cx.state().keyspaces())) else {
-                return self.wait(cx);
-            };
-            measured.result.ok_or(TrialError::TooCostly)?;
-            self.measured = Some((measured.work, measured.bytes));
-        }
-        Poll::Ready(Ok(self.measured.map_or(0, |(_, bytes)| bytes)))
+        let demand = |result: Option<_>| result.map(|_| Demand::default()).ok_or(TrialError::TooCostly);
+        let Poll::Ready(grant) = self.trial.poll(cx, |cx| trial.run(cx.state().keyspaces()), demand)? else {
+            return self.wait(cx);
+        };
+        self.work = grant.work;
+        Poll::Ready(Ok(grant.read_bytes))
     }
 
     /// Waits for the turn of work with this minimum cost, and charges it. `is_read` is asked only about much
@@ -58,7 +58,7 @@ impl Clearance {
         cost: u64,
         is_read: impl FnOnce(&Context<'_>) -> bool,
     ) -> Poll<Result<(), TrialError>> {
-        let work = self.measured.map_or(Duration::ZERO, |(work, _)| work) + work_of_keys(cost.max(1));
+        let work = self.work + work_of_keys(cost.max(1));
         if self.turn.is_some() || work < LONG_READ_MIN || !is_read(cx) {
             return cx.window_turn(&mut self.turn, work, self.expires).map_err(|_| TrialError::Busy);
         }
