@@ -5,6 +5,7 @@ use super::client::users::{keys, scoped};
 use super::host::Host;
 use super::keyspaces::{add, two_banks};
 use serde_json::{Value, json};
+use std::time::Duration;
 use synod_auth::PermissionType::Readwrite;
 use synod_auth::Scope;
 
@@ -105,6 +106,22 @@ fn a_request_with_wait_returns_when_the_saga_has_ended_or_the_time_is_up() {
     for invalid in ["", "30", "-1s", "soon"] {
         assert_eq!(client.show(&format!("/v1/sagas/s2?wait={invalid}")).error(), (400, "malformed"));
     }
+}
+
+#[test]
+fn the_leader_responds_to_a_waiting_client_as_soon_as_its_saga_ends() {
+    let client = two_banks(Host::new(1));
+    let mut plan = saga("approved", 1);
+    plan["steps"][0]["waits-for-person"] = true.into();
+    let id = client.http(BEGIN, &plan).text("saga").to_owned();
+    let waiter = client.begin_http(&format!("GET /v1/sagas/{id}?wait=1m"), "");
+    client.pass(Duration::from_secs(1));
+
+    // The pauses between the checks of the state have reached their maximum.
+    let resumed = client.now();
+    client.http(&format!("POST /v1/sagas/{id}/steps/take/resume"), "");
+    assert_eq!(waiter().text("state"), "done");
+    assert!(client.now().since(resumed) < Duration::from_millis(20), "{:?}", client.now().since(resumed));
 }
 
 #[test]

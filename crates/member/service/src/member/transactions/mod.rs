@@ -41,6 +41,7 @@ use synod_keyspaces::transactions::{HostError, Input, Reply, Request, Response, 
 use synod_keyspaces::{Label, Limits, Retention};
 use synod_protocols::commit::Message;
 use synod_protocols::log::Ticket;
+use synod_protocols::saga::SagaId;
 use synod_protocols::{NodeId, Time};
 
 /// Beginning of the token with which a keyspace of another cluster replies to this cluster's coordinator.
@@ -97,6 +98,9 @@ pub struct Transactions {
     keys: BTreeMap<Ticket, Bytes>,
     by_key: BTreeSet<(Bytes, Ticket)>,
     exchanges: Exchanges,
+    /// The saga for whose end a call waits, and the reverse.
+    awaited: BTreeMap<TaskId, SagaId>,
+    saga_waiters: BTreeSet<(SagaId, TaskId)>,
 }
 
 struct Client {
@@ -139,9 +143,28 @@ impl Transactions {
     /// Forgets a call. Its transaction continues.
     pub(super) fn leave(&mut self, call: TaskId) {
         self.exchanges.end(call);
+        self.stop_waiting(call);
         if let Some(client) = self.clients.remove(&call) {
             self.tickets.remove(&client.ticket);
         }
+    }
+
+    /// Wakes a call when a saga ends, if this member leads then.
+    pub(super) fn wake_at_end(&mut self, call: TaskId, saga: SagaId) {
+        self.stop_waiting(call);
+        self.awaited.insert(call, saga);
+        self.saga_waiters.insert((saga, call));
+    }
+
+    fn stop_waiting(&mut self, call: TaskId) {
+        if let Some(saga) = self.awaited.remove(&call) {
+            self.saga_waiters.remove(&(saga, call));
+        }
+    }
+
+    fn on_saga_ended(&self, tasks: &mut Tasks, saga: SagaId) {
+        let waiters = self.saga_waiters.range((saga, TaskId(0))..=(saga, TaskId(u64::MAX)));
+        waiters.for_each(|(_, call)| tasks.wake(*call));
     }
 
     fn on_reply(&mut self, tasks: &mut Tasks, Reply { ticket, result }: Reply) {

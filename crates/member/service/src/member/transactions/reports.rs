@@ -1,4 +1,4 @@
-//! The log messages about transactions and sagas.
+//! The notices of transactions and sagas, for the log and for the calls that wait.
 
 use crate::member::{self, Context};
 use synod_keyspaces::transactions::{Notice, participant_name};
@@ -18,6 +18,9 @@ pub(super) fn report(cx: &mut Context<'_>, notice: Notice) {
         Notice::Saga(saga::Event::Paused { why: saga::PauseReason::Planned, .. }) => {}
         Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
             cx.notify(Warning(format!("the step {step} of the saga {saga} waits for a person")));
+        }
+        Notice::Saga(saga::Event::Ended { saga, .. }) => {
+            cx.services.transactions.on_saga_ended(cx.tasks, saga)
         }
         Notice::Saga(_) => {}
         Notice::Unreadable(why) => cx.notify(Warning(why)),

@@ -95,6 +95,8 @@ routes!(
             return done(saga);
         }
 
+        let call = cx.id();
+        cx.services.transactions.wake_at_end(call, id);
         // The index of open sagas is much cheaper to read than a history.
         let has_ended = move |cx: &Context<'_, '_>| {
             Ok(cx.state().keyspaces().saga_below(SagaId(id.0 + 1), true)? != Some(id))
