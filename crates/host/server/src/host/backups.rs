@@ -2,7 +2,7 @@
 
 use crate::backup::Series;
 use crate::config::Recipients;
-use crate::host::{Runtime, services, snapshot};
+use crate::host::{Runtime, snapshot};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{iter, thread};
 use tokio::sync::{mpsc, oneshot};
