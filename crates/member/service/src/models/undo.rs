@@ -88,7 +88,14 @@ wire_format!(enum Item {
     3 => ZooKeeper { node },
     4 => Keyspace { key, value, ttl_ms },
 });
-wire_format!(enum Found { 1 => Missing, 2 => Same, 3 => Different { stamp }, 4 => Ended, 5 => Queued, 6 => DeletedAgain });
+wire_format!(enum Found {
+    1 => Missing,
+    2 => Same,
+    3 => Different { stamp },
+    4 => Ended,
+    5 => Queued,
+    6 => DeletedAgain,
+});
 wire_format!(struct Step { id, users_revision, consul_limits, zookeeper_limits, changes });
 
 /// The last step of each recent run.

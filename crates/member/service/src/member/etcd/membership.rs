@@ -20,8 +20,7 @@ use synod_replica::Change;
 use synod_replica::address::{MemberInfo, check_advertised};
 use synod_replica::identity::{Admission, Digits, MemberRecord, is_name, replace_command};
 
-/// Finds the members that keep the data outside of the log if one leaves. Yields `None` if there is no such
-/// data.
+/// Finds the members that keep the data outside the log if one leaves. Yields `None` without such data.
 pub(in crate::member) type FindKeepers =
     fn(&mut Context<'_>, &mut Option<Survey>, NodeId) -> Poll<Option<Result<Vec<NodeId>, DataAtRisk>>>;
 

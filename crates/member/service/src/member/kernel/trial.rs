@@ -172,7 +172,7 @@ impl Context<'_> {
         self.state().map().clone().if_short(|| read(self))
     }
 
-    /// Runs a read as a trial, without a command. It [must only read](synod_replica::model::SharedMap::measure).
+    /// Runs a trial without a command. It [must only read](synod_replica::model::SharedMap::measure).
     pub(crate) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Context<'_>) -> T) -> Poll<Measured<T>> {
         let long = Reads { entries: self.long_trial_entries(), bytes: u64::MAX };
         let map = self.state().map().clone();
