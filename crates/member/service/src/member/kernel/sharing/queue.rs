@@ -110,12 +110,18 @@ impl<K: Clone + Ord, Q: Default> Round<K, Q> {
 
     /// Counts one task less for the flow whose turn it is. Some flow must have a task.
     fn serve(&mut self) -> (K, &mut Q) {
+        let mut passed = 0;
         let key = loop {
             let key = self.order.front().expect("a flow has a task");
             let flow = self.flows.get_mut(key).expect("it is in the round");
             if flow.credit <= 0 {
                 flow.credit += flow.quantum;
                 self.order.rotate_left(1);
+                passed += 1;
+                if passed >= self.order.len() {
+                    self.skip_idle_rounds();
+                    passed = 0;
+                }
             } else if flow.len == 0 {
                 self.flows.remove(key);
                 self.order.pop_front();
@@ -126,6 +132,14 @@ impl<K: Clone + Ord, Q: Default> Round<K, Q> {
         let flow = self.flows.get_mut(&key).expect("it is in the round");
         flow.len -= 1;
         (key, &mut flow.inner)
+    }
+
+    /// Credits at once the rounds in which every flow would only repay its debt. One long step would
+    /// otherwise cost thousands of them.
+    fn skip_idle_rounds(&mut self) {
+        let owed = |flow: &Flow<Q>| if flow.credit > 0 { 0 } else { -flow.credit / flow.quantum + 1 };
+        let rounds = self.flows.values().map(owed).min().unwrap_or(0);
+        self.flows.values_mut().for_each(|flow| flow.credit += rounds * flow.quantum);
     }
 }
 
