@@ -4,6 +4,7 @@ use super::{Reply, Site};
 use crate::records::{Behavior, Check, Entry, Indexed, Node, Pairs, Row, Service, Session, TaggedAddress};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Version of Consul that a member reports. Clients choose their requests by it.
@@ -62,16 +63,38 @@ impl Description {
     }
 }
 
-pub(super) fn entry(entry: &Entry) -> Value {
-    let mut document = json!({
-        "Key": String::from_utf8_lossy(&entry.key), "Flags": entry.flags, "LockIndex": entry.lock_index,
-        "Value": (!entry.value.is_empty()).then(|| STANDARD.encode(&entry.value)),
-        "CreateIndex": entry.create_index.0, "ModifyIndex": entry.modify_index.0,
-    });
+/// Appends the document of an entry. Lists have so many that building a [`Value`] for each would take most of
+/// their time.
+pub(super) fn write_entry(text: &mut Vec<u8>, entry: &Entry) {
+    let number = |text: &mut Vec<u8>, name: &str, number: u64| {
+        text.extend_from_slice(name.as_bytes());
+        write(text, &number);
+    };
+    number(text, r#"{"CreateIndex":"#, entry.create_index.0);
+    number(text, r#","Flags":"#, entry.flags);
+    text.extend_from_slice(br#","Key":"#);
+    write(text, &String::from_utf8_lossy(&entry.key));
+    number(text, r#","LockIndex":"#, entry.lock_index);
+    number(text, r#","ModifyIndex":"#, entry.modify_index.0);
     if let Some(session) = entry.session {
-        document["Session"] = session.to_string().into();
+        text.extend_from_slice(br#","Session":"#);
+        write(text, &session.to_string());
     }
-    document
+    if entry.value.is_empty() {
+        return text.extend_from_slice(br#","Value":null}"#);
+    }
+
+    // Base64 needs no escapes.
+    text.extend_from_slice(br#","Value":""#);
+    let start = text.len();
+    text.resize(start + entry.value.len().div_ceil(3) * 4, 0);
+    STANDARD.encode_slice(&entry.value, &mut text[start..]).expect("that is its length with padding");
+    text.extend_from_slice(br#""}"#);
+}
+
+/// Appends the JSON of a value.
+pub(super) fn write(text: &mut Vec<u8>, value: &impl Serialize) {
+    serde_json::to_writer(text, value).expect("a value can be written to memory");
 }
 
 pub(super) fn session(session: &Indexed<Session>) -> Value {

@@ -1,5 +1,6 @@
 //! The JSON of a list, written part by part.
 
+use super::documents::write;
 use super::view::{Form, View};
 use super::{Reply, documents};
 use crate::catalog::unknown;
@@ -41,14 +42,21 @@ impl ListEncoder {
             body.extend_from_slice(opening.as_bytes());
             self.closing = Some(closing);
         }
+        if matches!(view.form, Form::List | Form::Entries | Form::Renewed | Form::Txn) {
+            for item in &items {
+                self.separate(&mut body);
+                view.write_record(&mut body, item);
+            }
+            return body;
+        }
+
         let name = match view.form {
             Form::Node | Form::AgentServices => Some("ID"),
             Form::AgentChecks => Some("CheckID"),
             _ => None,
         };
         for element in elements(view, &items) {
-            body.extend(self.has_elements.then_some(b','));
-            self.has_elements = true;
+            self.separate(&mut body);
             if let Some(name) = name {
                 write(&mut body, &element[name]);
                 body.push(b':');
@@ -89,6 +97,12 @@ impl ListEncoder {
         Reply { body: body.into(), ..end }
     }
 
+    /// Begins the next element.
+    fn separate(&mut self, body: &mut Vec<u8>) {
+        body.extend(self.has_elements.then_some(b','));
+        self.has_elements = true;
+    }
+
     fn add_tags(&mut self, instance: &Value) {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let tags = instance["ServiceTags"].as_array().into_iter().flatten().map(text);
@@ -111,8 +125,6 @@ fn frame(view: &View, first: Option<&Item>) -> (String, &'static str) {
 /// Returns the documents one at a time, because each needs much more memory than its text.
 fn elements<'a>(view: &'a View, items: &'a [&Item]) -> Box<dyn Iterator<Item = Value> + 'a> {
     match view.form {
-        Form::List | Form::Entries | Form::Renewed => Box::new(items.iter().map(|item| view.record(item).1)),
-        Form::Txn => Box::new(items.iter().map(|item| Value::from_iter([view.record(item)]))),
         Form::Keys => Box::new(items.iter().filter_map(|item| match item {
             Item::Entry(entry) => Some(String::from_utf8_lossy(&entry.key).into()),
             _ => None,
@@ -128,8 +140,4 @@ fn size_hint(view: &View, item: &Item) -> usize {
         (Form::List | Form::Entries | Form::Txn, _) => item.bytes() / 2 * 3,
         _ => 0,
     }
-}
-
-fn write(body: &mut Vec<u8>, value: &Value) {
-    serde_json::to_writer(body, value).expect("a value can be written to memory");
 }

@@ -151,10 +151,20 @@ impl View {
         }
     }
 
-    /// Returns the kind of an item in a transaction, and its document.
-    pub(super) fn record(&self, item: &Item) -> (&'static str, Value) {
-        match item {
-            Item::Entry(entry) => ("KV", documents::entry(entry)),
+    /// Appends the document of an item. In a transaction, it is inside an object that names its kind.
+    pub(super) fn write_record(&self, text: &mut Vec<u8>, item: &Item) {
+        let is_txn = self.form == Form::Txn;
+        let mut begin = |kind: &str| {
+            if is_txn {
+                text.extend_from_slice(format!(r#"{{"{kind}":"#).as_bytes());
+            }
+        };
+        let (kind, document) = match item {
+            Item::Entry(entry) => {
+                begin("KV");
+                documents::write_entry(text, entry);
+                return text.extend(is_txn.then_some(b'}'));
+            }
             Item::Session(session) => ("Session", documents::session(session)),
             Item::Deleted(keys) => ("Deleted", Value::from(*keys)),
             Item::Row(row) => match (row.checks.first(), &row.service) {
@@ -162,7 +172,10 @@ impl View {
                 (None, Some(service)) => ("Service", documents::service(service, &self.datacenter)),
                 (None, None) => ("Node", documents::node(&row.node, &self.datacenter)),
             },
-        }
+        };
+        begin(kind);
+        documents::write(text, &document);
+        text.extend(is_txn.then_some(b'}'));
     }
 
     pub(super) fn selected(&self, items: &[&Item]) -> impl Iterator<Item = Value> {
