@@ -34,7 +34,7 @@ pub mod units;
 pub mod zookeeper;
 
 pub use names::UnknownName;
-pub use numbers::{RoundedNumber, check_numbers};
+pub use numbers::{RoundedNumber, check_numbers, count_json_values};
 pub use text::Text;
 
 use serde::de::DeserializeOwned;

@@ -85,7 +85,10 @@ fn is_compact(text: &str) -> bool {
         ..b' ' => 5,
         _ => 0,
     };
-    text.len() <= PLAIN_BYTES_MAX || text.bytes().map(added).sum::<usize>() <= text.len()
+    // Only the long escapes can exceed that. A search that never stops early uses vector instructions.
+    let is_long = |byte: u8| byte < 8 || byte == 11 || (14..32).contains(&byte);
+    let has_long = || text.bytes().fold(false, |found, byte| found | is_long(byte));
+    text.len() <= PLAIN_BYTES_MAX || !has_long() || text.bytes().map(added).sum::<usize>() <= text.len()
 }
 
 impl TryFrom<Encoded> for Text {

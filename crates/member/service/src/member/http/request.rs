@@ -17,7 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 use synod_api::error::ErrorCode;
 use synod_api::transactions::TransactionRequest;
-use synod_api::{check_numbers, header};
+use synod_api::{check_numbers, count_json_values, header};
 use synod_keyspaces::IdempotencyKey;
 
 /// Maximum length of an idempotency key, in bytes.
@@ -262,8 +262,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> FromBody for T {
 
     fn from_body(route: &Route, body: &[u8]) -> Result<T, ApiError> {
         if !route.body.has_secrets {
-            check_numbers(&String::from_utf8_lossy(body))
-                .map_err(|why| ApiError::malformed(why.to_string()))?;
+            check_numbers(body).map_err(|why| ApiError::malformed(why.to_string()))?;
         }
         serde_json::from_slice(body).map_err(|error| invalid_body(route, &error))
     }
@@ -293,21 +292,6 @@ pub fn check_json(body: &[u8], values_max: usize) -> Result<(), ApiError> {
     }
     let why = format!("the body has more than {values_max} JSON values: split it, or raise json-values-max");
     Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(Limit::JsonValues.name()))
-}
-
-fn count_json_values(json: &[u8]) -> usize {
-    let mut count = 0;
-    let mut is_in_string = false;
-    let mut bytes = json.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => is_in_string = !is_in_string,
-            b'\\' => _ = bytes.next(),
-            b'{' | b'[' | b',' if !is_in_string => count += 1,
-            _ => {}
-        }
-    }
-    count
 }
 
 fn find(method: &str, path: &str) -> Result<&'static Route, ApiError> {
