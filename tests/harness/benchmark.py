@@ -43,10 +43,3 @@ def settle(seconds):
     """Waits after a cluster's removal, because freeing its files can delay the syncs of the next one."""
     os.sync()
     time.sleep(seconds)
-
-
-def compare(other, rows):
-    """Prints a table. Each row has a title, the other system's figure, and Synod's."""
-    print(f'\n| | {other} | Synod | ratio |\n|---|---|---|---|')
-    for title, theirs, ours in rows:
-        print(f'| {title} | {theirs:.0f} | {ours:.0f} | {ours / theirs:.2f} |')
