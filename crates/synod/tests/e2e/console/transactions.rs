@@ -63,7 +63,8 @@ fn a_finding_leads_to_a_stuck_compensation_whose_retry_reports_its_result() {
     shows(&mut page, "[data-column=Order]", "order-4711");
     go(&mut page, "cluster");
     shows(&mut page, "[data-finding=saga-stuck] a", "synod saga show s1");
-    page.click("[data-finding=saga-stuck] a");
+    // A mouse could miss the link, because it moves when the counts of the keys arrive.
+    page.wait_for("the link", "(document.querySelector('[data-finding=saga-stuck] a').click(), true)");
     shows(&mut page, "[data-row=hold] .badge", "compensation stuck");
     shows(&mut page, "[data-row=hold] pre", "refunds");
     assert_eq!(count(&mut page, "#view button"), 2, "only Retry and Resolve");
