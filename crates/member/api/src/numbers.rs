@@ -34,7 +34,7 @@ pub fn count_json_values(json: &[u8]) -> usize {
     outside_strings(json).flatten().filter(|sign| matches!(sign, b'{' | b'[' | b',')).count()
 }
 
-/// Returns the pieces of JSON between its strings. It skips those in blocks, because they may be large values.
+/// Returns the pieces of JSON between its strings. It skips those in blocks, because they may be large.
 fn outside_strings(json: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = Some(json);
     std::iter::from_fn(move || {

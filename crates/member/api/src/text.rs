@@ -85,9 +85,9 @@ fn is_compact(text: &str) -> bool {
         ..b' ' => 5,
         _ => 0,
     };
-    // Only the long escapes can exceed that. A search that never stops early uses vector instructions.
-    let is_long = |byte: u8| byte < 8 || byte == 11 || (14..32).contains(&byte);
-    let has_long = || text.bytes().fold(false, |found, byte| found | is_long(byte));
+    // Only the long escapes can exceed that. A search without any branch uses vector instructions.
+    let is_long = |byte: u8| (byte < 8) | (byte == 11) | (byte.wrapping_sub(14) < 18);
+    let has_long = || text.bytes().fold(0, |found, byte| found | u8::from(is_long(byte))) != 0;
     text.len() <= PLAIN_BYTES_MAX || !has_long() || text.bytes().map(added).sum::<usize>() <= text.len()
 }
 
@@ -100,6 +100,20 @@ impl TryFrom<Encoded> for Text {
             Encoded::Base64 { base64 } => {
                 STANDARD.decode(base64).map(Text::from).map_err(|_| "a value is not valid base64")
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_text_is_plain_unless_its_escapes_more_than_double_it() {
+        for sign in '\0'..='\u{100}' {
+            let text = sign.to_string().repeat(PLAIN_BYTES_MAX + 1);
+            let escaped = serde_json::to_string(&text).expect("a string").len() - r#""""#.len();
+            assert_eq!(is_compact(&text), escaped <= 2 * text.len(), "{sign:?}");
         }
     }
 }
