@@ -97,6 +97,7 @@ impl Weak {
             if self.host.is_behind(now, replica.machine().keyspaces().generation()) {
                 self.host.reconcile(now, &catalog(replica), files)?;
             }
+            self.host.report_damage(replica.applied(), replica.log_status().last);
             self.host.maybe_follow_members(now, || replica.applied_members());
         }
         self.host.continue_scrub(replica.log_scrub().passes, files);

@@ -26,6 +26,16 @@ fn members_keep_running_if_a_weak_keyspace_is_dropped_on_a_full_disk() {
     reach(0..2, &expected, |seed| Script { seed, ..script.clone() });
 }
 
+/// The log of a dropped keyspace is gone, but the full disk has kept it in the file KEYSPACES. After the
+/// crash, the registry has the keyspace again until the member has applied its entries.
+#[test]
+fn a_keyspace_that_was_dropped_on_a_full_disk_is_not_called_damaged_after_a_crash() {
+    let text = "synod-script 1\nnodes 3\nfor 8s\napi weak\nsettle 20s\nat 2s disk all full\n\
+                at 5s crash all\nat 6s recover";
+    let script: Script = text.parse().expect("it parses");
+    reach(0..4, &["weak keyspace dropped"], |seed| Script { seed, ..script.clone() });
+}
+
 /// The found histories are stored as examples. `SYNOD_BLESS=1` writes the missing ones.
 #[test]
 fn each_level_has_a_history_that_the_next_stronger_one_has_not() {

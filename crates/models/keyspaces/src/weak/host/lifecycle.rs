@@ -89,6 +89,15 @@ impl WeakHost {
         Ok(())
     }
 
+    /// Tells the operator of damaged logs, once the member has applied the entries that it had at its start.
+    /// Until then, the registry may have a keyspace whose log the member has removed itself. `last` is the
+    /// last entry of the replicated log, which a new leader may have shortened.
+    pub fn report_damage(&mut self, applied: Index, last: Index) {
+        if applied >= self.last_at_start.min(last) {
+            self.lines.extend(self.damage.drain(..).map(|(_, line)| line));
+        }
+    }
+
     /// Removes the data of dropped keyspaces. An unknown one that was created after the applied entry stays,
     /// because this member may not have learned of it yet.
     fn remove_dropped(
@@ -108,6 +117,7 @@ impl WeakHost {
         dropped.retain(|id| is_dropped(*id));
         dropped.sort_unstable();
         dropped.dedup();
+        self.damage.retain(|(id, _)| !is_dropped(*id));
         for id in dropped {
             let waiting = self.hosted.remove(&id).into_iter().flat_map(|hosted| hosted.waiting);
             self.answers.extend(waiting.map(|ticket| (ticket, Err(WeakError::NotHere))));
@@ -135,11 +145,12 @@ impl WeakHost {
         let config = self.node_config(space, &peers, catalog, secret);
         let mut hosted = self.recover(now, space, config, catalog, files)?;
         if let Some(what) = hosted.damage() {
-            self.lines.push(format!(
+            let line = format!(
                 "{what}. This member no longer serves the keyspace `{}`, but the other members do. Replace \
                  this member: run `synod member replace NAME`, then the command that it prints",
                 space.name
-            ));
+            );
+            self.damage.push((space.id, line));
         }
 
         hosted.is_rejoining = files.has_damaged(space.id);
@@ -221,10 +232,11 @@ impl WeakHost {
         let has_begun = self.begun.contains(space.id);
         let is_alone = catalog.members.len() == 1;
         if let Some(what) = damage.filter(|_| has_begun && !is_alone) {
-            self.lines.push(format!(
+            let line = format!(
                 "{what}. This member fetches the keyspace `{}` from the others. Check its disk",
                 space.name
-            ));
+            );
+            self.damage.push((space.id, line));
             let disks = files.set_aside(space.id).map_err(StartError::Disk)?;
             started = Node::rejoin(space.model, config, disks, now, &mut out);
         }

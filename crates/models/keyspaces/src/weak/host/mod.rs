@@ -160,6 +160,10 @@ pub struct WeakHost {
 
     answers: Vec<(Ticket, Result<WeakResponse, WeakError>)>,
     lines: Vec<String>,
+    /// Messages about logs that were damaged at their start. See [`WeakHost::report_damage`].
+    damage: Vec<(KeyspaceId, String)>,
+    /// Last entry of the replicated log when the member started.
+    last_at_start: Index,
 }
 
 /// Inputs.
@@ -185,6 +189,8 @@ impl WeakHost {
             unknown: 0,
             answers: Vec::new(),
             lines: Vec::new(),
+            damage: Vec::new(),
+            last_at_start: Index::ZERO,
         }
     }
 
@@ -194,6 +200,7 @@ impl WeakHost {
     /// # Errors
     /// Fails if the list cannot be read or written.
     pub fn open(&mut self, last: Index, files: &mut dyn WeakFiles) -> Result<(), WeakFailure> {
+        self.last_at_start = last;
         let found = files.read_list().map_err(list_failure)?;
         if let Some(begun) = found.as_deref().and_then(BegunKeyspaces::parse) {
             self.begun = begun;
