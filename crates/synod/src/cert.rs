@@ -109,8 +109,8 @@ pub fn run(options: &Cert) -> Done {
     let mut files = files.chain(is_new.then(|| "ca.pem".to_owned())).map(|name| options.out.join(name));
     if let Some(existing) = files.find(|path| path.exists()) {
         return Err(Failure::Usage(format!(
-            "{} exists already. Nothing was changed. To replace a certificate, use --renew. For a new one, choose \
-             another name, or another folder with --out.",
+            "{} exists already. Nothing was changed. To replace a certificate, use --renew. For a new one, \
+             choose another name, or another folder with --out.",
             existing.display()
         )));
     }
@@ -197,8 +197,8 @@ fn renew(options: &Cert, name: &str) -> Done {
     replace()
         .map_err(|error| Failure::Usage(format!("Cannot write to {}: {error}.", options.out.display())))?;
     println!(
-        "{}  renewed for {} days, with its new key {name}.key\nThe old certificate stays valid until it expires \
-         or is revoked. Its serial number is {}.",
+        "{}  renewed for {} days, with its new key {name}.key\nThe old certificate stays valid until it \
+         expires or is revoked. Its serial number is {}.",
         file(name, "pem").display(),
         options.days,
         old.serial

@@ -189,7 +189,8 @@ fn change_password(
     report(cluster, &format!("Changed the password of user {name}.{old}"));
     if loses_sasl {
         eprintln!(
-            "Warning: {name} can no longer log in with SASL. To allow it, an administrator must repeat this with --sasl."
+            "Warning: {name} can no longer log in with SASL. To allow it, an administrator must repeat this \
+             with --sasl."
         );
     }
     Ok(())

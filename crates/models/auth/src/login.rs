@@ -112,7 +112,7 @@ pub fn basic_authorization(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
-/// A digest of the last right password for each stored hash, so that only its first request needs a slow hash.
+/// A digest of the last right password for each stored hash, so that only its first use needs a slow hash.
 #[derive(Default)]
 pub struct KnownPasswords(BTreeMap<String, [u8; 32]>);
 

@@ -1,6 +1,6 @@
 //! Passwords, and their rotation.
 //!
-//! After a change, the old password can stay valid for a while, so that its clients can be updated one by one.
+//! After a change, the old password can stay valid for a while, so that clients can be updated in turn.
 //! A login with it counts as one from the revision before the change. So everything that it has opened ends
 //! together when [`Auth::expire_old_passwords`] removes it: tokens, streams and the tickets of agents.
 
@@ -22,7 +22,7 @@ pub struct Credential<'a> {
 }
 
 impl Auth {
-    /// Returns the passwords of a user that are valid at `wall`, the time since 1970. The current one is first.
+    /// Returns the passwords of a user that are valid at `wall`, the time since 1970, newest first.
     pub fn credentials(&self, name: &str, wall: Duration) -> impl Iterator<Item = Credential<'_>> + use<'_> {
         let current = self.password_hash(name).map(|hash| Credential {
             hash,

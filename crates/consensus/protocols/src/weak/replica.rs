@@ -316,7 +316,7 @@ impl Replica {
     ) -> Result<Update, Refusal> {
         self.may_write(writes)?;
         let backdated = self.backdated_stamp(now, writes);
-        // An update must not replace a cell with a higher timestamp, or replicas could disagree on the winner.
+        // If an update replaced a cell with a higher timestamp, replicas could disagree on the winner.
         let is_newest = |write: &&Write| {
             let cells = backdated.and_then(|_| self.store.object(&write.name()));
             cells.is_none_or(|cells| cells.iter().all(|(_, cell)| Some(cell.stamp) < backdated))

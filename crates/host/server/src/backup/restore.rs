@@ -230,8 +230,8 @@ pub(super) fn build(
         format!("The backup has no SASL secret of the user {name:?}: run `synod user passwd --sasl` for it.")
     });
     let inactive = registration::are_inactive(machine.registry()).then(|| {
-        "The new cluster calls no participant, so a drill is safe. Once the old cluster is gone for good, run \
-         `synod participant activate`."
+        "The new cluster calls no participant, so a drill is safe. Once the old cluster is gone for good, \
+         run `synod participant activate`."
             .to_owned()
     });
     let incomplete = inactive.into_iter().chain(incomplete).chain(checks).chain(users).collect();

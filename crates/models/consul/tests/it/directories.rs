@@ -21,7 +21,8 @@ fn sorted(directory: &Directory) -> Records {
 fn register(member: &mut Member, number: u64) {
     let address = ["", "10.0.0.1", "10.0.0.2", "::1", "::2"][number as usize % 5];
     let service = json!({
-        "ID": format!("i{}", number % 7), "Service": "S", "Address": address, "Port": number % 2, "Tags": ["a"],
+        "ID": format!("i{}", number % 7), "Service": "S", "Address": address, "Port": number % 2,
+        "Tags": ["a"],
     });
     member.put("catalog/register", json!({"Node": "N", "Address": "10.0.0.1", "Service": service}));
 }

@@ -256,7 +256,8 @@ kinds! {
         code: "participants-inactive",
         severity: Warning,
         title: "This cluster was restored, and calls no participant",
-        remedy: "If the old cluster is gone for good, run `synod participant activate`. In a drill, do nothing.",
+        remedy: "If the old cluster is gone for good, run `synod participant activate`. In a drill, do \
+                 nothing.",
     }
     CREDENTIALS_MISSING {
         code: "credentials-missing",

@@ -16,8 +16,8 @@ const MARK: &str = "lacks-credentials";
 const INACTIVE_MARK: &[u8] = br#"{"inactive":true,"#;
 
 /// Reason why a request cannot use an inactive participant.
-pub const INACTIVE: &str = "this cluster was restored, and calls no participant yet. If the old cluster is gone \
-                            for good, run `synod participant activate`";
+pub const INACTIVE: &str = "this cluster was restored, and calls no participant yet. If the old cluster \
+                            is gone for good, run `synod participant activate`";
 
 /// Returns the registration of a participant, unless it is inactive, it lacks its credentials, or this
 /// release cannot read it.
