@@ -90,9 +90,10 @@ fn only_waiting(saga: &Saga) -> Result<String, Failure> {
     let id = &saga.saga;
     let why = match &waiting(saga)[..] {
         [one] => return Ok((*one).to_owned()),
-        [] => {
-            format!("No step of {id} waits for approval now. To decide on a later one, name it with --step.")
-        }
+        [] => format!(
+            "No step of {id} waits for approval now: see `synod saga show {id}`. To decide in advance, or to \
+             repeat a decision, name its step with --step."
+        ),
         names => {
             format!("Several steps of {id} wait for approval. Choose one with --step: {}.", names.join(", "))
         }

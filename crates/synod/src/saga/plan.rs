@@ -7,12 +7,13 @@
 use super::parameters::Parameters;
 use crate::ops;
 use bytes::Bytes;
+use jiff::Timestamp;
 use litemap::LiteMap;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use synod_api::sagas::{self as api, SagaRequest};
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
 use synod_protocols::saga::{Plan, PlanError, Retry, Step, Wait};
@@ -20,7 +21,6 @@ use synod_protocols::types::NodeId;
 use synod_server::parse_duration;
 use synod_server::participants::waits;
 use toml::Spanned;
-use toml::value::{Datetime, Offset};
 
 /// Maximum size of a file in bytes: twice the maximum size of a plan.
 pub const FILE_BYTES_MAX: u64 = 2 << 20;
@@ -277,14 +277,7 @@ fn parse_time(form: &toml::Value, parameters: &Parameters) -> Result<Duration, S
         toml::Value::Datetime(time) => time.to_string(),
         other => other.to_string(),
     };
-    let since_1970 = |time: Datetime| {
-        let east_minutes = if let Offset::Custom { minutes } = time.offset? { minutes } else { 0 };
-        let local =
-            humantime::parse_rfc3339(&Datetime { offset: Some(Offset::Z), ..time }.to_string()).ok()?;
-        let local = local.duration_since(UNIX_EPOCH).ok()?;
-        let offset = Duration::from_mins(east_minutes.unsigned_abs().into());
-        if east_minutes < 0 { local.checked_add(offset) } else { local.checked_sub(offset) }
-    };
+    let since_1970 = |time: Timestamp| Duration::try_from(time.as_duration()).ok();
     let wrong = || format!("{text:?} is not a time with an offset: write 2030-05-17T19:30:00+02:00");
     text.parse().ok().and_then(since_1970).ok_or_else(wrong)
 }

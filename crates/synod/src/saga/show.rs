@@ -9,7 +9,9 @@ use crate::out::inline;
 use crate::{ops, table};
 use clap::Args;
 use http::Method;
+use jiff::Timestamp;
 use serde_json::{Value, json};
+use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_api::sagas::{Intervention, Saga, SagaEvent, SagaPage, StepState, StepStatus};
 use synod_api::units::duration;
@@ -41,8 +43,8 @@ pub struct SagaList {
     /// List only sagas started by this user
     #[arg(long, value_name = "USER")]
     pub started_by: Option<String>,
-    /// List only sagas started since this time: 2h for two hours ago, or in UTC 2027-01-08 or
-    /// 2027-01-08T14:30:00Z
+    /// List only sagas started since this time: 2h for two hours ago, 2027-01-08 in UTC, or
+    /// 2027-01-08T14:30:00+01:00
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub started_since: Option<u64>,
     /// List only sagas started before this time, which is written as for --started-since
@@ -239,13 +241,15 @@ fn time(ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// Returns milliseconds since 1970 for a date, a time, or a duration before now.
+/// Returns milliseconds since 1970 for a date, a time, or a duration before now. The default zone is UTC.
 fn parse_time(text: &str) -> Result<u64, &'static str> {
     let ago = |ago| SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH);
-    let time = humantime::parse_rfc3339_weak(text)
+    let time = Timestamp::from_str(text)
+        .and_then(SystemTime::try_from)
+        .or_else(|_| humantime::parse_rfc3339_weak(text))
         .or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}T00:00:00")))
         .or_else(|_| humantime::parse_duration(text).map(ago))
-        .map_err(|_| "use a duration such as 2h, or in UTC a date or a time such as 2027-01-08T14:30:00Z")?;
+        .map_err(|_| "use a duration such as 2h, a date, or a time such as 2027-01-08T14:30:00+01:00")?;
     Ok(time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64))
 }
 
@@ -294,8 +298,8 @@ mod tests {
     #[test]
     fn a_time_is_a_date_a_time_or_a_duration() {
         assert_eq!(
-            ["1970-01-02", "1970-01-01T00:00:07Z", "999years"].map(parse_time),
-            [86_400_000, 7_000, 0].map(Ok)
+            ["1970-01-02", "1970-01-01T00:00:07Z", "1970-01-01T01:01+01:00", "999years"].map(parse_time),
+            [86_400_000, 7_000, 60_000, 0].map(Ok)
         );
         assert!(parse_time("yesterday").is_err());
     }
