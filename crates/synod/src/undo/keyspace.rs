@@ -81,16 +81,12 @@ pub fn compare(target: &Target, name: &str, items: &[Item]) -> Result<Vec<Found>
     Ok(found)
 }
 
-/// Marks the missing items that clients have created again after the version at which they were saved.
-pub fn mark_deleted_again(target: &Target, name: &str, saved: u64, compared: &mut [(Item, Found)]) -> Done {
-    let missing = Vec::from_iter(compared.iter_mut().filter(|(_, found)| *found == Found::Missing));
-    let keys = missing.iter().map(|(item, _)| Text::from(item.key().to_vec())).collect();
-    let body = UndoCreations { keyspace: name.to_owned(), since: saved.to_string(), keys };
+/// Returns for each item if a client has created its key after a version.
+pub fn created_since(target: &Target, name: &str, version: u64, items: &[Item]) -> Result<Vec<bool>, Error> {
+    let keys = items.iter().map(|item| Text::from(item.key().to_vec())).collect();
+    let body = UndoCreations { keyspace: name.to_owned(), since: version.to_string(), keys };
     let UndoCreated { created } = target.call(&api::request(Method::POST, "/v1/undo/creations", &body))?;
-    for ((_, found), _) in missing.into_iter().zip(created).filter(|(_, was_created)| *was_created) {
-        *found = Found::DeletedAgain;
-    }
-    Ok(())
+    Ok(created)
 }
 
 /// Writes the changes of the step with this id. `compared` is the version before their comparison. Returns

@@ -101,11 +101,21 @@ impl<'a> Planner<'a> {
         let items = mem::take(&mut self.items);
         self.bytes = 0;
         self.compared += items.len() as u64;
-        let found = self.target.compare(&items)?;
-        let mut changes = Vec::from_iter(items.into_iter().zip(found));
-        if let (Place::Keyspace(name), Some(version)) = (&self.target.place, self.source_version) {
-            keyspace::mark_deleted_again(self.target, name, version, &mut changes)?;
+        // This comes first, or a key that a client creates between both requests would seem deleted again.
+        let created = match (&self.target.place, self.source_version) {
+            (Place::Keyspace(name), Some(version)) => {
+                keyspace::created_since(self.target, name, version, &items)?
+            }
+            _ => Vec::new(),
+        };
+        let mut found = self.target.compare(&items)?;
+        for (found, was_created) in found.iter_mut().zip(created) {
+            if was_created && *found == Found::Missing {
+                *found = Found::DeletedAgain;
+            }
         }
+
+        let mut changes = Vec::from_iter(items.into_iter().zip(found));
         changes.retain(|(item, found)| self.count(item, found));
         self.progress.set_message(format!("{} keys compared", self.compared));
         self.plan.add_step(&changes)
