@@ -158,6 +158,12 @@ class Asyncio(Case):
         async def read(tx):
             return await asyncio.gather(*(bank(tx).get("ann") for _ in range(500)))
 
+        # On a busy machine, these timeouts would add connections.
+        self.enterContext(mock.patch("synod._admission.TURN_TIME", TIMEOUT))
+        self.enterContext(mock.patch("synod._network.CONNECT_TIMEOUT", TIMEOUT))
+        self.enterContext(
+            mock.patch.multiple("synod._transport", ATTEMPT_TIMEOUT=TIMEOUT, READ_SILENCE=TIMEOUT)
+        )
         loop = self.runner.get_loop()
         with mock.patch.object(loop, "create_connection", wraps=loop.create_connection) as connect:
             self.assertEqual(self.runner.run(self.client.transact(read)), [b"ann"] * 500)

@@ -96,6 +96,8 @@ const SPECIAL: &[(&str, How)] = &[
     // Shorter runs are refused, because they cannot show progress.
     ("synod sim --nodes", With("--for 5s", &[0])),
     ("synod sim --protocol", With("--for 5s", &[0])),
+    ("synod sim --api", With("--for 5s --nodes 3", &[0])),
+    ("synod sim --swarm", With("--for 5s", &[0])),
     ("synod sim --trace", With("--for 5s", &[0])),
     ("synod sim costs", With("--commands 20", &[0])),
     ("synod sim failover", With("--seeds 2", &[0])),
@@ -529,14 +531,20 @@ fn every_command_of_the_documents_works() {
     let (long, alone): (Vec<Found>, Vec<Found>) = alone.into_iter().partition(is_long);
     let demo = Demo::steady("documents");
     let failed: Vec<String> = std::thread::scope(|scope| {
-        let lanes = [("shared", shared), ("alone", alone), ("long", long)].map(|(name, commands)| {
-            let desk = Desk::new(name, &demo);
-            scope.spawn(move || run_all(&desk, &commands))
-        });
-        lanes.into_iter().flat_map(|lane| lane.join().expect("it does not panic")).collect()
+        let [shared, alone, long] =
+            [("shared", shared), ("alone", alone), ("long", long)].map(|(name, commands)| {
+                let desk = Desk::new(name, &demo);
+                scope.spawn(move || run_all(&desk, &commands))
+            });
+        let shared = shared.join();
+        // Even an idle demo takes a fifth of a core. Its logs are not printed, because they would bury the
+        // failures.
+        drop(demo);
+        [shared, alone.join(), long.join()]
+            .into_iter()
+            .flat_map(|lane| lane.expect("it does not panic"))
+            .collect()
     });
-    // The members' logs are not printed: they are long, and the failures would be lost in them.
-    drop(demo);
     assert!(failed.is_empty(), "{} commands failed:\n{}", failed.len(), failed.join("\n"));
 }
 

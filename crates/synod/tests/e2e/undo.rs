@@ -175,7 +175,7 @@ fn delete_and_undo(api: Api, option: &str) {
         for round in (0..).take_while(|_| !operator.is_finished()) {
             let mut later = Keys::from([(format!("other/{round}"), "later".to_owned())]);
             if is_deleted.load(Ordering::SeqCst) {
-                later.insert(key(round * 7_919 % (count / 10) * 10 + 1), format!("later{round}"));
+                later.insert(key(round * 7_919 % (count / 50) * 50 + 1), format!("later{round}"));
             }
             api.put(&demo, &later);
             expected.lock().expect("no panic").extend(later);

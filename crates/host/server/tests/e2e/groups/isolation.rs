@@ -82,7 +82,9 @@ fn work_for_a_troubled_group_gives_up_its_place_in_a_full_queue() {
             || (ask(&first, "POST", "/v1/transactions", &[], &doomed).status == 504).then_some(());
         let client = scope.spawn(move || until("it is displaced", is_displaced));
         until("a read has taken its place", || {
-            assert_eq!(read(&first, "/a")["value"], "0");
+            // The work keeps its place until the first group has noticed the trouble.
+            let answer = send(&first, "GET", "/v1/keyspaces/bank/keys/a", &Value::Null);
+            (answer.status != 429).then(|| assert_eq!(answer.json()["value"], "0"))?;
             client.is_finished().then_some(())
         });
     });
