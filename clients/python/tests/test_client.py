@@ -486,6 +486,21 @@ class Keyspaces(Case):
             synod.Unavailable, synod.Client(free_address(), timeout=0.2).keyspace("bank").put, "a", 1
         )
 
+    def test_a_refused_write_is_not_retried_when_its_response_could_be_too_late(self):
+        requests = []
+
+        def refuse(request):
+            requests.append(request)
+            return error(503, "no-leader", temporary=True)
+
+        def now():
+            return synod._network.now() + (TIMEOUT - 0.9 if requests else 0)
+
+        keyspace = self.through(serve(refuse)).keyspace("bank")
+        with mock.patch("synod._transport.now", now):
+            self.assertRaises(synod.Unavailable, keyspace.put, "a", 1)
+        self.assertEqual(len(requests), 1)
+
     def test_the_error_of_a_gateway_is_no_refusal(self):
         responses = [(404, b"Not Found"), (502, b"Bad Gateway")]
         self.assertRaises(

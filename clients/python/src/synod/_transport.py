@@ -144,6 +144,7 @@ class Transport:
     async def _fail_over(self, request: Request, deadline: float) -> Any:
         tried: dict[str, str] = {}
         failures = 0
+        last_retry = deadline - margin(deadline - now())
         while now() < deadline:
             index = self._preferred
             endpoint = self._endpoints[index]
@@ -170,6 +171,9 @@ class Transport:
                 break
             failures += 1
             await self.back_off(min(failures, FAILOVER_DOUBLINGS), deadline)
+            # If the deadline cut off a retry, a change that has certainly failed would end as unknown.
+            if request.effect is not Effect.NONE and not request.doubt and now() >= last_retry:
+                break
 
         if request.doubt:
             raise unknown_outcome(request.doubt)

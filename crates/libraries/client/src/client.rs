@@ -21,6 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Number of times that the pause between two members doubles. It stays short to find a new leader soon.
 const FAILOVER_DOUBLINGS: u32 = 4;
+/// Longest time before its deadline in which a refused change is no longer retried.
+const RETRY_MARGIN_MAX: Duration = Duration::from_secs(1);
 /// Longest timeout. A longer one is shortened to this, so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Longest interval between two checks that a slow member is alive, and the timeout of such a check.
@@ -124,6 +126,7 @@ impl Client {
         let mut target = self.pool.target();
         let mut tried: Vec<EndpointFailure> = Vec::new();
         let mut failures = 0;
+        let margin = (deadline.saturating_duration_since(Instant::now()) / 10).min(RETRY_MARGIN_MAX);
 
         while Instant::now() < deadline {
             let why = match self.attempt(target, request, &headers, deadline).await {
@@ -160,6 +163,10 @@ impl Client {
             }
             failures += 1;
             back_off(failures.min(FAILOVER_DOUBLINGS), deadline).await;
+            // If the deadline cut off a retry, a change that has certainly failed would end as unknown.
+            if request.effect != Effect::None && lost.is_none() && after(margin) >= deadline {
+                break;
+            }
         }
         Err(lost.clone().map_or(Error::Unavailable(tried), Error::OutcomeUnknown))
     }

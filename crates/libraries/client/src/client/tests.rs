@@ -148,6 +148,15 @@ async fn a_change_that_reached_nobody_is_not_applied() {
 }
 
 #[tokio::test]
+async fn a_refused_change_is_not_retried_when_its_response_could_be_too_late() {
+    let deadline = after(Duration::from_secs(10));
+    let is_in_time = move || after(Duration::from_millis(200)) < deadline;
+    let member = scripted(move |_| is_in_time().then(|| refusal(503, ErrorCode::NoLeader)));
+    let result = client(&[&member.address]).call_until::<()>(&change(), deadline).await;
+    assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+}
+
+#[tokio::test]
 async fn a_long_poll_leaves_a_frozen_member_before_its_wait_is_over() {
     let frozen = scripted(|_| None);
     let healthy = responds(200, "1");
