@@ -74,7 +74,9 @@ pub(super) fn adopt(config: &mut Config, cluster: RestoredCluster) -> Result<(),
     // `etcdutl` has raised only etcd's revision. This raises the counters of all APIs.
     let by = NonZeroU64::new(revision.saturating_sub(header.revision));
     let bump = Some(by.map(RevisionBump::By).unwrap_or_default());
-    let built = restore::build(new, protocol, &file, (&input, bytes), header, Skip { clock, bump })?;
+    let skip = Skip { clock, bump };
+    let built =
+        restore::build(new, protocol, &file, (&input, bytes), header, skip, restore::Scope::Everything)?;
     built.left.iter().for_each(|line| tracing::warn!("{line}"));
     Ok(())
 }

@@ -1,14 +1,16 @@
 //! Reads the keys or nodes of a snapshot, for `synod undo`.
 //!
 //! The snapshot is restored into a temporary directory first. So this reads every file that a restore reads,
-//! including older formats and the ranges of groups, and needs disk space instead of memory.
+//! including older formats and the ranges of groups, and needs disk space instead of memory. A restore would
+//! load the causal and eventual keyspaces into memory, so these are read from the file itself.
 
 use super::bolt::Database;
 use super::draft::open_state;
 use super::etcd::HASH_BYTES;
-use super::format::{another_version, read_keyspaces};
-use super::new_cluster::Founders;
-use super::restore::{SnapshotInfo, restore_snapshot};
+use super::format::another_version;
+use super::restore::{Scope, SnapshotInfo, restore_for_reading};
+use super::sorter::Sorter;
+use super::weak_objects::WeakObjects;
 use bytes::Bytes;
 use std::fs::File;
 use std::ops::ControlFlow;
@@ -18,10 +20,8 @@ use synod_etcd::prefix_end;
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::NodeId;
 use synod_protocols::weak::Kind;
-use synod_protocols::weak::object::Value;
 use synod_replica::WallTime;
 use synod_runtime::Error;
-use synod_runtime::config::MemberAddress;
 use synod_service::Machine;
 use synod_service::undo::Item;
 
@@ -37,20 +37,20 @@ pub struct SnapshotContents {
     /// Description of the snapshot.
     pub info: SnapshotInfo,
     file: PathBuf,
+    /// Directory for temporary files.
+    directory: PathBuf,
     machine: Machine,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "the type describes them")]
 impl SnapshotContents {
-    /// Restores a snapshot into an empty directory, which the caller removes. Fails as [`restore_snapshot`]
-    /// does.
+    /// Restores a snapshot into an empty directory, which the caller removes. Fails as
+    /// [`restore_snapshot`](super::restore_snapshot) does.
     pub fn open(file: &Path, directory: &Path) -> Result<SnapshotContents, Error> {
         let data = directory.join("data");
-        let member =
-            MemberAddress { name: "n1".to_owned(), peers: "127.0.0.1:2380".to_owned(), clients: None };
-        let info = restore_snapshot(file, &data, Founders::One(&member), None, None)?.snapshot;
+        let info = restore_for_reading(file, &data, Scope::OnLog)?;
         let machine = open_state(&data.join("state")).map_err(|why| Error::Directory { path: data, why })?;
-        Ok(SnapshotContents { info, file: file.to_owned(), machine })
+        Ok(SnapshotContents { info, file: file.to_owned(), directory: directory.to_owned(), machine })
     }
 
     /// Visits etcd's keys with a prefix.
@@ -96,7 +96,7 @@ impl SnapshotContents {
         let space = self.machine.registry().keyspace(name);
         let space = space.ok_or_else(|| self.failed(format!("has no keyspace {name:?}: check the name")))?;
         if !space.model.is_on_log() {
-            return self.weak_keyspace(space.id, prefix, visit).map_err(|why| self.failed(why));
+            return self.weak_keyspace(space.id, prefix, visit);
         }
         let state = self.machine.keyspaces();
         self.visit_pages(visit, |after| {
@@ -111,22 +111,34 @@ impl SnapshotContents {
         Ok(0)
     }
 
-    /// Unlike the others, these keyspaces are read into memory. Their quota limits them.
-    fn weak_keyspace(&self, id: KeyspaceId, prefix: &[u8], visit: Visit<'_>) -> Result<u64, String> {
-        let input = File::open(&self.file).map_err(|error| format!("cannot be opened: {error}"))?;
+    /// The snapshot has these objects in any order, so they are sorted in a temporary file.
+    fn weak_keyspace(&self, id: KeyspaceId, prefix: &[u8], visit: Visit<'_>) -> Result<u64, Error> {
+        let bad = |why| self.failed(why);
+        let unsorted = |error| Error::Directory {
+            path: self.directory.clone(),
+            why: format!("the keys cannot be sorted there ({error}): check its free space"),
+        };
+        let input = File::open(&self.file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
         let database = Database::open(&input, self.info.bytes - HASH_BYTES);
-        let contents = read_keyspaces(&mut database.map_err(|why| another_version(&why))?)?.remove(&id);
-        let mut objects = contents.map(|contents| contents.objects).unwrap_or_default();
-        objects.retain(|(name, _)| name.key.starts_with(prefix));
-        objects.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut database = database.map_err(|why| bad(another_version(&why)))?;
+        let mut objects = WeakObjects::open(&mut database, id).map_err(bad)?;
 
+        let mut sorter = Sorter::new(tempfile::tempfile_in(&self.directory).map_err(unsorted)?);
         let mut others = 0;
-        for (name, cells) in objects {
-            if name.kind != Kind::Register {
-                others += 1;
-            } else if let Some(Value::Bytes { bytes }) = cells.into_iter().next().map(|(_, cell)| cell.value)
-                && visit(Item::Keyspace { key: name.key, value: bytes, ttl_ms: None }).is_break()
-            {
+        while let Some((name, value)) = objects.next_object().map_err(bad)? {
+            match (name.kind, value) {
+                _ if !name.key.starts_with(prefix) => {}
+                (Kind::Register, Some(value)) => {
+                    sorter.push(name.key.into(), value.into()).map_err(unsorted)?
+                }
+                (Kind::Register, None) => {}
+                _ => others += 1,
+            }
+        }
+
+        let mut sorted = sorter.merge().map_err(unsorted)?;
+        while let Some((key, value)) = sorted.next_pair().map_err(unsorted)? {
+            if visit(Item::Keyspace { key: key.into(), value: value.into(), ttl_ms: None }).is_break() {
                 break;
             }
         }
@@ -152,5 +164,35 @@ impl SnapshotContents {
 
     fn failed(&self, why: String) -> Error {
         Error::Snapshot { path: self.file.clone(), why }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::weak_files::LOGS;
+    use synod_protocols::Wire;
+
+    #[test]
+    fn weak_keyspaces_of_each_release_are_read_without_being_restored() {
+        for release in ["3874351b", "0.1", "version-4"] {
+            let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/stored").join(release);
+            let directory = tempfile::tempdir().expect("a directory");
+            let contents = SnapshotContents::open(&stored.join("log-only/backup.snapshot"), directory.path());
+            let contents = contents.expect("it is intact");
+            assert!(!directory.path().join("data").join(LOGS).exists(), "{release}");
+
+            let read = |keyspace| {
+                let mut items = Vec::new();
+                let others = contents.keyspace(keyspace, b"", &mut |item| {
+                    items.push(item.to_bytes());
+                    ControlFlow::Continue(())
+                });
+                (items, others.expect("it is readable"))
+            };
+            let item = Item::Keyspace { key: "a".into(), value: "1".into(), ttl_ms: None };
+            assert_eq!(read("feed"), (vec![item.to_bytes()], 0), "{release}");
+            assert!(matches!(read("likes"), (_, 1..)), "{release}");
+        }
     }
 }

@@ -28,6 +28,7 @@ mod scratch;
 mod series;
 mod sorter;
 mod weak_logs;
+mod weak_objects;
 mod write;
 
 pub(crate) use bolt_writer::first_bytes;

@@ -74,6 +74,14 @@ pub struct Restored {
     pub left: Vec<String>,
 }
 
+/// The data that a restore creates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Everything,
+    /// Leaves out the causal and eventual keyspaces, so no member may start from the result.
+    OnLog,
+}
+
 /// Checks a snapshot file with a trial restore, so it accepts the same files as [`restore_snapshot`].
 ///
 /// That needs disk space for the state: next to the file, or in the system's temporary directory if the
@@ -90,9 +98,13 @@ pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
             path: std::env::temp_dir(),
             why: format!("a trial restore cannot be written ({error}): set TMPDIR to a writable directory"),
         })?;
+    restore_for_reading(file, &trial.path().join("data"), Scope::Everything)
+}
+
+/// Restores a snapshot for a member that never starts.
+pub(super) fn restore_for_reading(file: &Path, to: &Path, scope: Scope) -> Result<SnapshotInfo, Error> {
     let member = MemberAddress { name: "n1".to_owned(), peers: "127.0.0.1:2380".to_owned(), clients: None };
-    restore_snapshot(file, &trial.path().join("data"), Founders::One(&member), None, None)
-        .map(|restored| restored.snapshot)
+    restore(file, to, Founders::One(&member), None, None, scope).map(|restored| restored.snapshot)
 }
 
 /// Creates a new cluster from a snapshot. [`Founders`] describes the new directory `to`.
@@ -111,6 +123,17 @@ pub fn restore_snapshot(
     cluster: Option<&str>,
     bump: Option<RevisionBump>,
 ) -> Result<Restored, Error> {
+    restore(file, to, founders, cluster, bump, Scope::Everything)
+}
+
+fn restore(
+    file: &Path,
+    to: &Path,
+    founders: Founders<'_>,
+    cluster: Option<&str>,
+    bump: Option<RevisionBump>,
+    scope: Scope,
+) -> Result<Restored, Error> {
     let bad = |why: String| bad(file, why);
     let Snapshot { input, bytes, header, info } = Snapshot::open(file)?;
     let old = &header.charter;
@@ -119,7 +142,7 @@ pub fn restore_snapshot(
     };
     let new = NewDirectory::begin(to, founders, cluster.unwrap_or(&old.name), protocol)?;
     let Built { charter, revision, missing, left } =
-        build(new, protocol, file, (&input, bytes), header, skip(bump)?)?;
+        build(new, protocol, file, (&input, bytes), header, skip(bump)?, scope)?;
     let cluster_id = format!("{:x}", charter.cluster.0);
     Ok(Restored {
         snapshot: SnapshotInfo { missing, ..info },
@@ -146,6 +169,7 @@ pub(super) fn build(
     (input, bytes): (&File, u64),
     header: Header,
     skip: Skip,
+    scope: Scope,
 ) -> Result<Built, Error> {
     let bad = |why: String| bad(file, why);
     let store = import_into(&new, file, (input, bytes), header.revision.cast_signed())?;
@@ -197,15 +221,17 @@ pub(super) fn build(
              did not report its data."
         )
     }));
-    let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
     new.require(&read_protections(&mut database).map_err(bad)?)?;
     let mut highest = NodeId(0);
     let mut weak = Vec::new();
-    for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
-        let missing = || bad(another_version(&format!("it lacks the keyspace {}", space.name)));
-        let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
-        highest = highest.max(contents.highest);
-        weak.push((space.clone(), contents));
+    if scope == Scope::Everything {
+        let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
+        for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
+            let missing = || bad(another_version(&format!("it lacks the keyspace {}", space.name)));
+            let contents = keyspaces.remove(&space.id).ok_or_else(missing)?;
+            highest = highest.max(contents.highest);
+            weak.push((space.clone(), contents));
+        }
     }
     let (identity, unfinished) = backup::restore(
         protocol,
