@@ -11,6 +11,7 @@ use super::etcd_wal::RestoredCluster;
 use super::format::{BUCKET, EXPORT_BUCKET, Header, KEYSPACES_BUCKET, OwnParts, another_version};
 use super::new_cluster::NewDirectory;
 use super::restore;
+use super::restore::Scope;
 use crate::config::Config;
 use sha2::{Digest, Sha256};
 use std::fs::File;
@@ -61,7 +62,7 @@ pub(super) fn adopt(config: &mut Config, cluster: RestoredCluster) -> Result<(),
     let (new, clock) = bootstrap(config, digest)?;
 
     let Some(header) = header else {
-        let store = import_into(&new, &file, (&input, bytes), i64::MAX)?;
+        let store = import_into(&new, &file, (&input, bytes), i64::MAX, Scope::Everything)?;
         let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
         let bump = (!is_bumped).then(RevisionBump::default);
         let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), Skip { clock, bump })

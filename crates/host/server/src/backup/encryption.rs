@@ -11,7 +11,9 @@ use age::{DecryptError, Decryptor, IdentityFile};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 use synod_runtime::Error;
 
 /// Beginning of every encrypted file.
@@ -49,10 +51,12 @@ impl<'a> BackupWriter<'a> {
     /// [`Error::Snapshot`] if it is not an intact snapshot. Other errors if a file cannot be written.
     pub fn finish(self, scratch: &Path) -> Result<SnapshotInfo, Error> {
         match self.output {
-            Output::Plain(file) => {
-                file.sync_all().map_err(unwritable(self.path))?;
-                verify_snapshot(self.path)
-            }
+            Output::Plain(file) => thread::scope(|scope| {
+                let syncing = scope.spawn(|| file.sync_all());
+                let verified = verify_snapshot(self.path);
+                syncing.join().unwrap_or_else(|panic| resume_unwind(panic)).map_err(unwritable(self.path))?;
+                verified
+            }),
             Output::Encrypted(stream, own) => {
                 stream.finish().and_then(|file| file.sync_all()).map_err(unwritable(self.path))?;
                 decrypt(self.path, &[own], scratch)?;

@@ -17,12 +17,14 @@ use super::bolt::{Database, Pairs};
 use super::draft::{open_map, skip};
 use super::format::another_version;
 use super::new_cluster::{Founders, NewDirectory};
+use super::restore::Scope;
 use bytes::Buf;
 use prost::Message;
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use synod_etcd::proto::etcdserverpb::LeaseGrantRequest;
 use synod_etcd::proto::mvccpb::KeyValue;
@@ -38,6 +40,8 @@ use synod_service::backup::{self, RevisionBump};
 
 const SECTOR_BYTES: u64 = 512;
 pub(crate) const HASH_BYTES: u64 = 32;
+/// Size of the parts in which a file is hashed, in bytes.
+const HASHED_BYTES: usize = 256 << 10;
 /// Size of the changes after which the store is committed, in bytes.
 const COMMIT_BYTES: usize = 4 << 20;
 /// Length of a revision with its sub-revision.
@@ -95,11 +99,12 @@ pub fn restore_etcd_snapshot(
     };
     let protocol = replicated_log(protocol).and_then(LogProtocol::named).ok_or_else(unknown)?;
     let bad = |why: String| Error::Snapshot { path: file.to_owned(), why };
-    let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
-    let (bytes, hash) = verify(&mut input).map_err(bad)?;
+    let input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
+    let bytes = database_bytes(&input).map_err(bad)?;
+    let hash = verify(&input).map_err(bad)?;
 
     let new = NewDirectory::begin(to, founders, cluster, protocol)?;
-    let store = import_into(&new, file, (&input, bytes), i64::MAX)?;
+    let store = import_into(&new, file, (&input, bytes), i64::MAX, Scope::Everything)?;
     let snapshot_revision = store.revision().0.unsigned_abs();
     let keys = store.key_count();
     let auth = store.auth();
@@ -135,10 +140,11 @@ pub(super) fn import_into(
     file: &Path,
     (input, bytes): (&File, u64),
     bump_max: i64,
+    scope: Scope,
 ) -> Result<Store<AnyMap>, Error> {
     let map = open_map(new.state()).map_err(|why| new.failed(why))?;
     let mut store = Store::open(map).map_err(|error| new.failed(error.to_string()))?;
-    import(input, bytes, bump_max, &mut store).map_err(|error| match error {
+    import(input, bytes, bump_max, scope, &mut store).map_err(|error| match error {
         ImportError::File(why) => Error::Snapshot { path: file.to_owned(), why },
         ImportError::Store(why) => new.failed(why),
     })?;
@@ -148,7 +154,9 @@ pub(super) fn import_into(
 /// True if these bytes are a database of etcd that can be restored. They are a snapshot without its hash.
 pub(crate) fn is_etcd_database(bytes: &[u8]) -> bool {
     let store = Store::open(AnyMap::new(MemoryState::default()));
-    store.is_ok_and(|mut store| import(Cursor::new(bytes), bytes.len() as u64, i64::MAX, &mut store).is_ok())
+    store.is_ok_and(|mut store| {
+        import(Cursor::new(bytes), bytes.len() as u64, i64::MAX, Scope::Trial, &mut store).is_ok()
+    })
 }
 
 fn member_names(input: &File, bytes: u64) -> Result<Vec<String>, String> {
@@ -168,33 +176,34 @@ enum ImportError {
     Store(String),
 }
 
-/// Compares a snapshot with its hash. Returns the length of the database in it, in bytes, and the hash.
-pub(super) fn verify(file: &mut File) -> Result<(u64, Digits), String> {
-    let failed = |error: io::Error| format!("cannot be read: {error}");
-    let length = file.metadata().map_err(failed)?.len();
-    if length % SECTOR_BYTES != HASH_BYTES {
-        return Err(
-            "is not a complete snapshot, which ends with a hash: use a file that `synod snapshot save` \
-                    or `etcdctl snapshot save` has written"
-                .to_owned(),
-        );
-    }
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; 1 << 20];
-    let mut left = length - HASH_BYTES;
-    while left > 0 {
-        let part = &mut buffer[..left.min(1 << 20) as usize];
-        file.read_exact(part).map_err(failed)?;
-        hash.update(&*part);
-        left -= part.len() as u64;
+/// Returns the length of the database in a snapshot, in bytes.
+pub(super) fn database_bytes(file: &File) -> Result<u64, String> {
+    let length = file.metadata().map_err(unreadable)?.len();
+    let why = "is not a complete snapshot, which ends with a hash: use a file that `synod snapshot save` or \
+               `etcdctl snapshot save` has written";
+    if length % SECTOR_BYTES == HASH_BYTES { Ok(length - HASH_BYTES) } else { Err(why.to_owned()) }
+}
+
+/// Compares a snapshot with its hash, and returns that. It does not move the file's position.
+pub(super) fn verify(file: &File) -> Result<Digits, String> {
+    let bytes = database_bytes(file)?;
+    let mut hash = digest::Context::new(&SHA256);
+    let mut buffer = vec![0; HASHED_BYTES];
+    for offset in (0..bytes).step_by(HASHED_BYTES) {
+        let part = &mut buffer[..(bytes - offset).min(HASHED_BYTES as u64) as usize];
+        file.read_exact_at(part, offset).map_err(unreadable)?;
+        hash.update(part);
     }
     let mut expected = [0; HASH_BYTES as usize];
-    file.read_exact(&mut expected).map_err(failed)?;
-    let found: [u8; HASH_BYTES as usize] = hash.finalize().into();
-    match found == expected {
-        true => Ok((length - HASH_BYTES, Digits(found))),
+    file.read_exact_at(&mut expected, bytes).map_err(unreadable)?;
+    match hash.finish().as_ref() == expected {
+        true => Ok(Digits(expected)),
         false => Err("is damaged (its contents do not match its SHA-256 hash): use another copy".to_owned()),
     }
+}
+
+fn unreadable(error: io::Error) -> String {
+    format!("cannot be read: {error}")
 }
 
 /// Imports the leases, keys, history and users of a database of etcd into an empty store, and commits them.
@@ -203,13 +212,14 @@ fn import<F: Read + Seek>(
     database: F,
     bytes: u64,
     bump_max: i64,
+    scope: Scope,
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
     let file = |why: String| ImportError::File(another_version(&why));
     let mut database = Database::open(database, bytes).map_err(file)?;
     let compacted = compacted(&mut database.bucket(b"meta").map_err(file)?).map_err(file)?;
     import_leases(&mut database.bucket(b"lease").map_err(file)?, store)?;
-    import_keys(&mut database.bucket(b"key").map_err(file)?, bump_max, store)?;
+    import_keys(&mut database.bucket(b"key").map_err(file)?, bump_max, scope, store)?;
     store.finish_import(compacted.filter(|revision| *revision <= bump_max).map(Revision)).map_err(stored)?;
     let users = records(&mut database, b"authUsers").map_err(file)?;
     let roles = records(&mut database, b"authRoles").map_err(file)?;
@@ -273,6 +283,7 @@ fn import_leases<F: Read + Seek>(
 fn import_keys<F: Read + Seek>(
     pairs: &mut Pairs<'_, F>,
     bump_max: i64,
+    scope: Scope,
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
     let file = |why: &str| ImportError::File(another_version(why));
@@ -290,7 +301,10 @@ fn import_keys<F: Read + Seek>(
             continue;
         }
         uncommitted += pair.value.len();
-        let put = KeyValue::decode(pair.value).map_err(|error| file(&error.to_string()))?;
+        let mut put = KeyValue::decode(pair.value).map_err(|error| file(&error.to_string()))?;
+        if scope == Scope::Trial {
+            put.value.clear();
+        }
         match kind {
             b"" => store.import_put(Revision(revision), sub, &put),
             b"t" => store.import_deletion(Revision(revision), sub, &put.key),

@@ -2,13 +2,15 @@
 
 use super::bolt::Database;
 use super::draft::skip;
-use super::etcd::{HASH_BYTES, import_into, verify};
+use super::etcd::{HASH_BYTES, database_bytes, import_into, verify};
 use super::format::{
     Header, OF_ETCD, OwnParts, another_version, read_keyspaces, read_protections, read_unreported,
 };
 use super::new_cluster::{Founders, NewDirectory};
 use std::fs::File;
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_keyspaces::transactions::participant_name;
 use synod_keyspaces::{Gaps, Registry, Span};
@@ -80,6 +82,8 @@ pub(super) enum Scope {
     Everything,
     /// Leaves out the causal and eventual keyspaces, so no member may start from the result.
     OnLog,
+    /// Leaves out the values of etcd's keys, because any value can be restored. The caller checks the hash.
+    Trial,
 }
 
 /// Checks a snapshot file with a trial restore, so it accepts the same files as [`restore_snapshot`].
@@ -98,7 +102,15 @@ pub fn verify_snapshot(file: &Path) -> Result<SnapshotInfo, Error> {
             path: std::env::temp_dir(),
             why: format!("a trial restore cannot be written ({error}): set TMPDIR to a writable directory"),
         })?;
-    restore_for_reading(file, &trial.path().join("data"), Scope::Everything)
+    let input = open(file)?;
+    thread::scope(|scope| {
+        let hashing = scope.spawn(|| verify(&input));
+        let restored = restore_for_reading(file, &trial.path().join("data"), Scope::Trial);
+        // A wrong hash explains any error of the restore.
+        let hash =
+            hashing.join().unwrap_or_else(|panic| resume_unwind(panic)).map_err(|why| bad(file, why))?;
+        Ok(SnapshotInfo { hash: hash.to_string(), ..restored? })
+    })
 }
 
 /// Restores a snapshot for a member that never starts.
@@ -135,7 +147,7 @@ fn restore(
     scope: Scope,
 ) -> Result<Restored, Error> {
     let bad = |why: String| bad(file, why);
-    let Snapshot { input, bytes, header, info } = Snapshot::open(file)?;
+    let Snapshot { input, bytes, header, info } = Snapshot::open(file, scope)?;
     let old = &header.charter;
     let Some(protocol) = LogProtocol::named(&old.protocol) else {
         return Err(bad(format!("has the protocol {:?}, which this version does not know", old.protocol)));
@@ -172,7 +184,7 @@ pub(super) fn build(
     scope: Scope,
 ) -> Result<Built, Error> {
     let bad = |why: String| bad(file, why);
-    let store = import_into(&new, file, (input, bytes), header.revision.cast_signed())?;
+    let store = import_into(&new, file, (input, bytes), header.revision.cast_signed(), scope)?;
     let users = store.auth().version();
     let revision = store.revision().0.unsigned_abs();
     let keys = store.key_count();
@@ -224,7 +236,7 @@ pub(super) fn build(
     new.require(&read_protections(&mut database).map_err(bad)?)?;
     let mut highest = NodeId(0);
     let mut weak = Vec::new();
-    if scope == Scope::Everything {
+    if scope != Scope::OnLog {
         let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
         for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
             let missing = || bad(another_version(&format!("it lacks the keyspace {}", space.name)));
@@ -274,7 +286,11 @@ fn bad(file: &Path, why: String) -> Error {
     Error::Snapshot { path: file.to_owned(), why }
 }
 
-/// A file that matches its hash.
+fn open(file: &Path) -> Result<File, Error> {
+    File::open(file).map_err(|error| bad(file, format!("cannot be opened: {error}")))
+}
+
+/// A file that matches its hash, unless it is opened for a [trial](Scope::Trial).
 struct Snapshot {
     input: File,
     /// Length of the database in the file, in bytes.
@@ -284,10 +300,11 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn open(file: &Path) -> Result<Snapshot, Error> {
+    fn open(file: &Path, scope: Scope) -> Result<Snapshot, Error> {
         let bad = |why: String| bad(file, why);
-        let mut input = File::open(file).map_err(|error| bad(format!("cannot be opened: {error}")))?;
-        let (bytes, hash) = verify(&mut input).map_err(bad)?;
+        let input = open(file)?;
+        let bytes = database_bytes(&input).map_err(bad)?;
+        let hash = (scope != Scope::Trial).then(|| verify(&input)).transpose().map_err(bad)?;
         let mut database = Database::open(&input, bytes).map_err(|why| bad(another_version(&why)))?;
         // If etcd was restored from Synod, its own snapshots have an outdated copy of Synod's buckets.
         if database.transaction > 1 {
@@ -306,7 +323,7 @@ impl Snapshot {
             is_stale: header.is_stale,
             missing: Vec::new(),
             bytes: bytes + HASH_BYTES,
-            hash: hash.to_string(),
+            hash: hash.map(|hash| hash.to_string()).unwrap_or_default(),
         };
         Ok(Snapshot { input, bytes, header, info })
     }

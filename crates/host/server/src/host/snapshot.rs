@@ -9,7 +9,7 @@ use crate::host::export::Exporter;
 use crate::host::{Runtime, integrity};
 use crate::net::grpc::Disconnected;
 use bytes::{Buf, Bytes};
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -330,7 +330,7 @@ fn write_and_send(
     };
     let (file, mut left) = write(context, read, check, files)?;
     let mut database = file.section(0..left);
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     while left > 0 {
         let mut blob = vec![0; left.min(PART_BYTES as u64) as usize];
         database.read_exact(&mut blob)?;
@@ -339,8 +339,7 @@ fn write_and_send(
         // Some clients stop when no bytes remain, so only the last message may say that.
         send.blocking_send((blob.into(), left + HASH_BYTES)).map_err(|_| stopped())?;
     }
-    let hash: [u8; HASH_BYTES as usize] = hash.finalize().into();
-    send.blocking_send((Bytes::copy_from_slice(&hash), 0)).map_err(|_| stopped())
+    send.blocking_send((Bytes::copy_from_slice(hash.finish().as_ref()), 0)).map_err(|_| stopped())
 }
 
 /// Sends a part of a snapshot. Fails if the client does not read it within `wait`: a snapshot that nobody
