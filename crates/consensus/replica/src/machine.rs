@@ -72,6 +72,13 @@ pub trait StateMachine {
     /// Fails only if the stored state is inaccessible or damaged.
     fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<Self::Response, Self::Error>;
 
+    /// Begins to load the data of a command that is about to be applied, without waiting for it. Returns true
+    /// if some of it was not cached. Nothing but speed may depend on this, because the command may never be
+    /// committed.
+    fn prefetch(&self, _command: Bytes) -> bool {
+        false
+    }
+
     /// Answers a query from the applied state, committed or not.
     ///
     /// # Errors

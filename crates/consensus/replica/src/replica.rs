@@ -12,6 +12,7 @@ mod dispute;
 mod healing;
 mod introductions;
 mod leases;
+mod prefetch;
 mod ranges;
 mod readiness;
 mod repair;
@@ -39,6 +40,7 @@ use digests::Digests;
 pub use dispute::Caller;
 use introductions::Introductions;
 use leases::{LeaseState, OWN_COMMANDS};
+use prefetch::Prefetch;
 pub use readiness::Readiness;
 use repair::Repairs;
 use requests::{ClientState, Proposals};
@@ -69,6 +71,7 @@ pub struct Replica<S: StateMachine> {
     log: LogState,
     state: AppliedState<S>,
     applying: Applying,
+    prefetch: Prefetch,
     snapshots: SnapshotState<S::View>,
     repairs: Repairs<S::View>,
     digests: Digests<S::Error>,
@@ -145,6 +148,7 @@ impl<S: StateMachine> Replica<S> {
             log: LogState::new(writer, recovered.durable_start, &config, now),
             state: AppliedState::new(machine, metadata, log_start),
             applying: Applying::default(),
+            prefetch: Prefetch::default(),
             snapshots: SnapshotState::new(),
             repairs: Repairs::new(purpose),
             digests: Digests::new(now),
@@ -242,6 +246,7 @@ impl<S: StateMachine> Replica<S> {
             self.continue_repair(now, out);
             self.maybe_end_restoring();
             self.append(now, out);
+            self.prefetch();
         }
         // A replica that stops may have been interrupted between two positions.
         if !self.stopped {

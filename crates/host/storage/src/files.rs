@@ -31,6 +31,13 @@ pub(crate) fn evict_from_cache(_file: &std::fs::File) {
     let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
+/// Begins to read a part of a file into the page cache, without waiting. Does nothing on macOS.
+pub(crate) fn begin_fetch(_file: &std::fs::File, _offset: u64, _len: usize) {
+    // Ignore errors: only speed depends on this.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(_file, _offset, (_len as u64).try_into().ok(), rustix::fs::Advice::WillNeed);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@ pub trait Files: Send + Sync {
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError>;
 
     /// Same as [`Files::read`], but returns `None` instead of waiting for the disk, if the system can tell.
+    /// It then begins to fetch the bytes, so that a later read waits less.
     fn read_cached(&self, name: &str, offset: u64, len: usize) -> Result<Option<Bytes>, FileError>;
 
     /// Same as [`Files::read`], but it bypasses caches if possible. `offset` is a multiple of 4,096.

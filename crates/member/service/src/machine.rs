@@ -213,6 +213,10 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
         response
     }
 
+    fn prefetch(&self, command: Bytes) -> bool {
+        self.map.without_waiting(|| self.models.prefetch(&Allotment::split(command).1)).is_err()
+    }
+
     fn query(&mut self, query: M::Query) -> Result<M::Answer, ModelError> {
         self.models.query(query)
     }

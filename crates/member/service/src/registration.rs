@@ -121,6 +121,13 @@ macro_rules! data_models {
                     Ok(Response::Unknown)
                 }
 
+                fn prefetch(&self, command: &Bytes) {
+                    let command = &Self::guarded(command).unwrap_or_else(|| command.clone());
+                    $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                        DataModel::prefetch(&self.$field, command);
+                    })*
+                }
+
                 fn query(&self, query: Query) -> Result<Answer, ModelError> {
                     match query {
                         $(Query::$variant(one) => DataModel::query(&self.$field, one).map(Answer::$variant),)*

@@ -529,6 +529,17 @@ impl DataModel for Consul {
         }
     }
 
+    fn prefetch(&self, command: &Bytes) {
+        let Some(Proposal { command: Command::Txn { ops }, .. }) = Proposal::from_log(command) else {
+            return;
+        };
+        for op in &ops {
+            if let Op::Key { key, .. } = op {
+                _ = self.entry(key);
+            }
+        }
+    }
+
     fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {
         self.read(&query, Limits::default())
     }

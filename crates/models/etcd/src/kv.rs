@@ -76,6 +76,11 @@ impl Store<SharedMap> {
         self.on(self.map().view().limited(entries))
     }
 
+    /// Same as [`Store::view`], for reads of single keys that [do not wait for the disk](View::cached).
+    pub fn cached_view(&self) -> Store<View> {
+        self.on(self.map().view().cached())
+    }
+
     pub(crate) fn run_query(&self, query: &Query) -> Result<Answer, Error<MapError>> {
         match query {
             Query::Range(range) => self.range(range).map(Answer::Range),
@@ -116,6 +121,12 @@ impl DataModel for Store<SharedMap> {
         self.maybe_mark(context, before);
         self.omits_results = false;
         settle(result)
+    }
+
+    fn prefetch(&self, command: &Bytes) {
+        if let Ok(command) = Command::decode(crate::entry_content(command.clone())) {
+            self.prefetch_keys(&command);
+        }
     }
 
     fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {

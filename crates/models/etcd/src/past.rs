@@ -33,6 +33,11 @@ pub struct PastReads {
     reader: Option<(RangeReader, Vec<KeyValue>)>,
 }
 
+/// True if a transaction may read ranges at earlier revisions.
+pub fn has_past_reads(txn: &TxnRequest) -> bool {
+    oldest_revision(txn).is_some()
+}
+
 impl<M: OrderedMap> Store<M> {
     /// Prepares the past reads of a transaction that is about to be proposed or read, if it has any. The
     /// limits are those of [`Store::begin_range`].

@@ -66,11 +66,15 @@ impl<M: OrderedMap> Store<M> {
     /// A refusal if the request has no key, if the revision is compacted or in the future, or if the response
     /// exceeds the default [`CommandLimits`]. Also errors of the map.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error<M::Error>> {
-        self.range_within(
-            request,
-            self.meta.revision,
-            &mut Budget::new(CommandLimits::default().result_bytes_max),
-        )
+        self.range_up_to(request, CommandLimits::default().result_bytes_max)
+    }
+
+    /// Same as [`Store::range`], with another limit for the size of the response, in bytes.
+    ///
+    /// # Errors
+    /// As [`Store::range`].
+    pub fn range_up_to(&self, request: &RangeRequest, bytes: u64) -> Result<RangeResponse, Error<M::Error>> {
+        self.range_within(request, self.meta.revision, &mut Budget::new(bytes))
     }
 
     /// Reads keys. `now` is the current revision; within a transaction that has written, it is the new

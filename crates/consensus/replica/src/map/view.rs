@@ -24,6 +24,11 @@ pub trait Frozen: Send + Sync + 'static {
     /// Fails if the storage cannot be read, or detects damage.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError>;
 
+    /// Same as [`StateMap::get_cached`].
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        Poll::Ready(self.get(key))
+    }
+
     /// Same as [`OrderedMap::scan_with_removed`].
     ///
     /// # Errors
@@ -59,6 +64,12 @@ impl View {
     /// many entries. Removed ones count too.
     pub fn limited(self, entries: u64) -> View {
         View::new(Limited { view: self, entries_max: entries, entries: AtomicU64::new(0) })
+    }
+
+    /// Returns the same view for a thread that must not wait for the disk. Only keys in the caches can be
+    /// read, and scans fail.
+    pub fn cached(self) -> View {
+        View::new(Cached(self))
     }
 }
 
@@ -111,6 +122,10 @@ impl StateMap for View {
         self.clone()
     }
 
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        self.0.get_cached(key)
+    }
+
     fn persist(&mut self, _: Ticket) -> Result<(), MapError> {
         Err(read_only())
     }
@@ -159,6 +174,19 @@ impl Frozen for Limited {
             if is_within { visit(key, value) } else { ControlFlow::Break(()) }
         })?;
         if self.entries.load(Relaxed) > self.entries_max { Err(MapError::limit()) } else { Ok(()) }
+    }
+}
+
+struct Cached(View);
+
+impl Frozen for Cached {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+        let Poll::Ready(value) = self.0.get_cached(key) else { return Err(MapError::limit()) };
+        value
+    }
+
+    fn scan(&self, _: &[u8], _: Option<&[u8]>, _: VisitWrite<'_>) -> Result<(), MapError> {
+        Err(MapError::limit())
     }
 }
 

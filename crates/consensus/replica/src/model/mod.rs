@@ -84,6 +84,10 @@ pub trait DataModel: Sized {
     /// Fails only if the stored state is inaccessible or damaged.
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError>;
 
+    /// Reads the single keys that a command names, and ignores the results. These reads
+    /// [do not wait](SharedMap::without_waiting), but make the disk fetch what they have missed.
+    fn prefetch(&self, _command: &Bytes) {}
+
     /// Checks a command of this model that only puts a condition on a command of any model. Continues with
     /// the command to apply, or breaks with the refusal. All other commands continue unchanged.
     ///

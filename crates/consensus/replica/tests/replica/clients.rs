@@ -52,6 +52,24 @@ fn a_command_is_answered_when_it_is_applied() {
 }
 
 #[test]
+fn data_is_fetched_while_the_log_syncs_once_a_sample_has_missed_the_cache() {
+    let mut host = Host::running();
+    for (is_cold, expected) in [(false, 3..=4), (true, 70..=100), (true, 100..=100)] {
+        host.node.machine_mut().is_cold = is_cold;
+        let applied = host.node.machine().commands.len();
+        (0..100).for_each(|_| _ = host.put("command"));
+        host.flush();
+
+        let prefetched = host.node.machine().prefetched.take();
+        assert!(expected.contains(&prefetched.len()), "{}", prefetched.len());
+        assert!(prefetched.iter().all(|command| command == "command"));
+        assert_eq!(host.node.machine().commands.len(), applied);
+        host.settle();
+        assert!(host.node.machine().prefetched.take().is_empty(), "an entry was fetched twice");
+    }
+}
+
+#[test]
 fn nothing_is_proposed_before_this_incarnation_is_durable() {
     let mut host = Host::start(MemoryDisk::default(), List::default()).expect("blank");
     let one = host.put("one");

@@ -1,7 +1,7 @@
 //! A state machine that stores the commands in order. Its storage can lose the latest commits.
 
 use bytes::Bytes;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
@@ -25,6 +25,10 @@ pub(crate) struct List {
     persisting: Option<(Ticket, usize)>,
     staged: Vec<Bytes>,
     pub(crate) queries: Cell<u64>,
+    /// Commands whose data it was asked to fetch.
+    pub(crate) prefetched: RefCell<Vec<Bytes>>,
+    /// True if none of its data is cached.
+    pub(crate) is_cold: bool,
     /// Room for changes in bytes, if it is limited.
     pub(crate) room: Option<usize>,
     /// Step that would wait for the disk.
@@ -76,6 +80,11 @@ impl StateMachine for List {
         assert!(self.poison.as_ref() != Some(&command), "a bug");
         self.commands.push(command);
         Ok(self.commands.len())
+    }
+
+    fn prefetch(&self, command: Bytes) -> bool {
+        self.prefetched.borrow_mut().push(command);
+        self.is_cold
     }
 
     fn query(&mut self, (): ()) -> Result<usize, Infallible> {

@@ -91,7 +91,7 @@ pub(crate) struct Script {
     pub(crate) installed: Vec<SnapshotPoint>,
     pub(crate) base: SnapshotPoint,
     /// Entries after the base.
-    pub(crate) log: Vec<(u64, Bytes)>,
+    pub(crate) log: Vec<Payload>,
     members: u64,
     lease: Option<Time>,
     committed: Index,
@@ -126,7 +126,10 @@ impl Script {
                 }
                 assert!(at <= self.log.len(), "entry {index} follows on {}", self.last());
                 self.log.truncate(at);
-                self.log.push((*value, command.clone()));
+                self.log.push(match *value {
+                    MEMBERSHIP => Payload::Membership(command.clone()),
+                    _ => Payload::Command(command.clone()),
+                });
             }
         }
     }
@@ -141,16 +144,9 @@ impl Script {
     }
 
     fn commit(&mut self, to: Index, out: &mut Effects<Self>) {
-        let payload = |(value, bytes): &(u64, Bytes)| match *value {
-            MEMBERSHIP => Payload::Membership(bytes.clone()),
-            _ => Payload::Command(bytes.clone()),
-        };
         let first = self.committed.next();
         let entries: Entries = (self.committed.0..to.0)
-            .map(|i| Entry {
-                epoch: self.epoch,
-                payload: payload(&self.log[(i - self.base.index.0) as usize]),
-            })
+            .map(|i| Entry { epoch: self.epoch, payload: self.log[(i - self.base.index.0) as usize].clone() })
             .collect();
         if !entries.is_empty() && !self.stall {
             self.committed = to;
@@ -397,8 +393,8 @@ impl ReplicatedLog for Script {
         0
     }
 
-    fn entry(&self, _index: Index) -> Option<(Epoch, &Payload)> {
-        None
+    fn entry(&self, index: Index) -> Option<(Epoch, &Payload)> {
+        Some((self.epoch, self.log.get(index.0.checked_sub(self.base.index.0 + 1)? as usize)?))
     }
 
     fn describe(&self, _now: Time) -> Vec<(&'static str, String)> {

@@ -90,10 +90,14 @@ impl Files for StateFiles {
 
     fn read_cached(&self, name: &str, offset: u64, len: usize) -> Result<Option<Bytes>, FileError> {
         let mut bytes = vec![0; len];
-        match read_without_waiting(&*self.file(name)?, &mut bytes, offset) {
+        let file = self.file(name)?;
+        match read_without_waiting(&file, &mut bytes, offset) {
             Ok(read) if read == len => Ok(Some(bytes.into())),
             // A short read has found only the beginning in the cache, or the file is truncated.
-            Ok(_) | Err(Errno::AGAIN) => Ok(None),
+            Ok(_) | Err(Errno::AGAIN) => {
+                crate::files::begin_fetch(&file, offset, len);
+                Ok(None)
+            }
             // The file system cannot tell, or the ordinary read reports the error.
             Err(_) => self.read(name, offset, len).map(Some),
         }

@@ -194,6 +194,6 @@ impl StateMap for FileMap {
     }
 }
 
-fn pending_if_uncached<T>(result: Result<T, StateError>) -> Poll<Result<T, StateError>> {
+pub(super) fn pending_if_uncached<T>(result: Result<T, StateError>) -> Poll<Result<T, StateError>> {
     if matches!(result, Err(StateError::Uncached)) { Poll::Pending } else { Poll::Ready(result) }
 }

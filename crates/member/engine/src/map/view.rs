@@ -2,6 +2,8 @@
 
 use super::FileMap;
 use super::gaps::{self, Gaps};
+use super::snapshot::pending_if_uncached;
+use crate::error::StateError;
 use crate::jobs::{Jobs, Work};
 use crate::tree::file::Caching;
 use crate::tree::memtable::Memtable;
@@ -10,6 +12,7 @@ use bytes::Bytes;
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use synod_replica::map::{Frozen, MapError, VisitWrite};
 
 /// The pairs after a commit.
@@ -34,12 +37,20 @@ impl FileView {
             jobs: Arc::clone(&map.jobs),
         }
     }
+
+    fn get_with(&self, key: &[u8], caching: Caching) -> Result<Option<Bytes>, StateError> {
+        self.jobs.shared.tree.dir.visited.fetch_add(1, Relaxed);
+        self.version.get(self.memtables.iter(), key, caching)
+    }
 }
 
 impl Frozen for FileView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.jobs.shared.tree.dir.visited.fetch_add(1, Relaxed);
-        self.version.get(self.memtables.iter(), key, Caching::Use).map_err(MapError::new)
+        self.get_with(key, Caching::Use).map_err(MapError::new)
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        pending_if_uncached(self.get_with(key, Caching::Only)).map_err(MapError::new)
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: VisitWrite<'_>) -> Result<(), MapError> {

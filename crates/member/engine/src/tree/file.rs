@@ -99,7 +99,7 @@ pub(crate) struct StateDir {
     pub(crate) read_bytes: AtomicU64,
     /// See [`WorkDone::pairs`](crate::WorkDone::pairs).
     pub(crate) visited: AtomicU64,
-    cache: Mutex<BlockCache>,
+    cache: BlockCache,
     /// Names of the obsolete files.
     trash: Mutex<VecDeque<String>>,
     last_number: AtomicU64,
@@ -120,7 +120,7 @@ impl StateDir {
             scale,
             read_bytes: AtomicU64::new(0),
             visited: AtomicU64::new(0),
-            cache: Mutex::new(BlockCache::new(cache_bytes)),
+            cache: BlockCache::new(cache_bytes),
             trash: Mutex::default(),
             last_number: AtomicU64::new(0),
             in_use: Mutex::default(),
@@ -270,12 +270,12 @@ impl DataFile {
     pub(crate) fn read_block(&self, extent: Extent, caching: Caching) -> Result<Block, StateError> {
         let address = (self.name.number, extent.offset);
         let cache = (caching != Caching::Bypass).then_some(&self.dir.cache);
-        if let Some(block) = cache.and_then(|cache| lock(cache).get(address)) {
+        if let Some(block) = cache.and_then(|cache| cache.get(address)) {
             return Ok(block);
         }
         let block = Block::from_verified(self.read(extent, caching)?);
         if let Some(cache) = cache {
-            lock(cache).insert(address, &block);
+            cache.insert(address, &block);
         }
         Ok(block)
     }

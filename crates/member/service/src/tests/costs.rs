@@ -30,6 +30,7 @@ use synod_etcd::proto::etcdserverpb::request_op::Request::{RequestDeleteRange, R
 use synod_etcd::proto::etcdserverpb::{self as pb, request_op};
 use synod_etcd::proto::v3lockpb::LockRequest;
 use synod_protocols::Rng;
+use synod_replica::StateMachine;
 use synod_replica::map::AnyMap;
 use synod_zookeeper::protocol::{ANY_VERSION, Acl, Create, CreateForm, Id, Request};
 
@@ -159,6 +160,23 @@ fn neither_does_a_read_of_hundreds_of_scattered_keys() {
         assert_eq!(client.host().waits, before.1, "{name}");
         assert!(files.disk_reads() > before.0, "{name}: everything was cached");
     }
+}
+
+#[test]
+fn fetching_the_key_of_a_write_notices_a_miss_and_does_not_wait() {
+    let client = on_engine(StateOptions { cache_bytes: 0, ..StateOptions::default() });
+    client.put("k", "1").unwrap();
+    store_all(&client);
+    let files = Arc::clone(&client.host().files);
+    files.drop_caches();
+    let command = synod_etcd::Command::Put(put("k", "2")).encode();
+    let misses = || client.host().cluster.replica(0).machine().prefetch(command.clone());
+
+    let before = files.disk_reads();
+    assert!(misses());
+    assert_eq!(files.disk_reads(), before);
+    assert_eq!(client.get("k"), Ok(Some("1".to_owned())));
+    assert!(!misses());
 }
 
 fn on_engine(options: StateOptions) -> Client {

@@ -569,6 +569,18 @@ impl DataModel for Keyspaces {
         }
     }
 
+    fn prefetch(&self, command: &Bytes) {
+        let command = match Command::from_log(command) {
+            Some(Ok(Command::Timed { command, .. })) => Command::from_bytes(command).ok(),
+            command => command.and_then(Result::ok),
+        };
+        if let Some(Command::Execute { branches, .. } | Command::ExecuteWithSaga { branches, .. }) = command {
+            for (space, ops) in &branches {
+                ops.iter().for_each(|op| _ = self.item(*space, op.key().as_bytes()));
+            }
+        }
+    }
+
     fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
         match query {}
     }

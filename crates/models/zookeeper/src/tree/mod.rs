@@ -201,6 +201,15 @@ impl DataModel for Tree {
         })
     }
 
+    fn prefetch(&self, command: &Bytes) {
+        if let Some(Ok(Command::Write { frames, .. })) = Command::from_log(command) {
+            frames
+                .into_iter()
+                .flat_map(Request::decode)
+                .for_each(|(_, request)| self.prefetch_nodes(&request));
+        }
+    }
+
     fn query(&self, query: Infallible) -> Result<Infallible, ModelError> {
         match query {}
     }

@@ -6,7 +6,7 @@ use super::{Failure, LongList, Tree};
 use crate::command::Node;
 use crate::limits::Limit;
 use crate::path;
-use crate::protocol::{SessionId, Stat, Zxid};
+use crate::protocol::{Create, Request, SessionId, Stat, Zxid};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use synod_replica::model::{ModelError, SharedMap, Table};
@@ -117,6 +117,20 @@ impl Tree {
             return Ok(None);
         }
         self.stored_record(path)
+    }
+
+    /// Reads the nodes that a write names, and ignores the results.
+    pub(super) fn prefetch_nodes(&self, request: &Request) {
+        match request {
+            Request::Create(Create { path, .. }) | Request::Delete { path, .. } => {
+                [path.as_str()].into_iter().chain(path::parent(path)).for_each(|path| _ = self.record(path));
+            }
+            Request::SetData { path, .. } | Request::SetAcl { path, .. } | Request::Check { path, .. } => {
+                _ = self.record(path);
+            }
+            Request::Multi(operations) => operations.iter().for_each(|it| self.prefetch_nodes(it)),
+            _ => {}
+        }
     }
 
     /// Returns the node with a valid path, even if an import hides it.

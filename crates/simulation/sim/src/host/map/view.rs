@@ -4,7 +4,8 @@ use super::model::{self, Pairs};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
-use synod_replica::map::{Frozen, MapError, OrderedMap, View, VisitWrite};
+use std::task::Poll;
+use synod_replica::map::{Frozen, MapError, OrderedMap, StateMap, View, VisitWrite};
 
 /// A view of the model, and of the engine unless a checker has opened it.
 pub(super) struct SimView {
@@ -23,6 +24,13 @@ impl Frozen for SimView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
         let Some(files) = &self.files else { return Ok(self.pairs.get(key).cloned()) };
         files.get(key).inspect(|found| self.mismatch.check_get(&self.pairs, key, found))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        let Some(files) = &self.files else { return Poll::Ready(self.get(key)) };
+        files
+            .get_cached(key)
+            .map(|read| read.inspect(|found| self.mismatch.check_get(&self.pairs, key, found)))
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: VisitWrite<'_>) -> Result<(), MapError> {
