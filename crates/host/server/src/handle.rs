@@ -6,6 +6,7 @@
 //! cancellation removes them. So clients that give up and retry cannot grow a queue.
 
 use crate::config::Config;
+use crate::net::grpc::Responder;
 use crate::net::{Charge, Clients, Executor};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use synod_runtime::config::Settings;
 use synod_runtime::task::{describe_panic, spawn_local};
+use synod_service::member::etcd::{self, Batches};
 use synod_service::member::{Caller, Input, Message, Output, Rejection, Request, Response, TaskId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
@@ -82,8 +84,12 @@ struct Shared {
     last_call: Cell<u64>,
     calls: RefCell<HashMap<TaskId, Receiver>>,
     unsent: RefCell<Unsent>,
+    /// Small requests of etcd's API, and the function that begins their calls.
+    small: RefCell<Option<(Batches<Responder>, BeginSmall)>>,
     has_batch: Notify,
 }
+
+type BeginSmall = fn(&Handle, Batches<Responder>);
 
 /// The next batch.
 #[derive(Default)]
@@ -110,6 +116,7 @@ impl Handle {
             last_call: Cell::new((number as u64) << CALL_BITS),
             calls: RefCell::default(),
             unsent: RefCell::default(),
+            small: RefCell::default(),
             has_batch: Notify::new(),
         }));
 
@@ -174,6 +181,23 @@ impl Handle {
         self.begin(caller, request, Receiver::Callback(Box::new(on_output)));
     }
 
+    /// Keeps a [small](etcd::Request::is_small) request. `begin` gets all of them just before the next batch
+    /// is sent.
+    pub(crate) fn collect(
+        &self,
+        caller: Caller,
+        request: etcd::Request,
+        responder: Responder,
+        begin: BeginSmall,
+    ) {
+        let mut small = self.0.small.borrow_mut();
+        let (batches, _) = small.get_or_insert_with(|| {
+            self.0.has_batch.notify_one();
+            (Batches::default(), begin)
+        });
+        batches.push(caller, request, responder);
+    }
+
     fn begin(&self, caller: Caller, request: Request, receiver: Receiver) -> TaskId {
         let id = TaskId(self.0.last_call.get() + 1);
         self.0.last_call.set(id.0);
@@ -198,8 +222,14 @@ impl Handle {
         let permits = Arc::new(Semaphore::new(BATCHES_MAX));
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             self.0.has_batch.notified().await;
-            // Ignore send errors: the member has stopped, and this thread is about to.
-            let _ = member.send(Batch { inputs: self.0.unsent.take().into_inputs(), _permit: permit });
+            if let Some((small, begin)) = self.0.small.take() {
+                begin(&self, small);
+            }
+            let inputs = self.0.unsent.take().into_inputs();
+            if !inputs.is_empty() {
+                // Ignore send errors: the member has stopped, and this thread is about to.
+                let _ = member.send(Batch { inputs, _permit: permit });
+            }
         }
     }
 

@@ -72,7 +72,9 @@ impl Environment for HostEnvironment<'_> {
     }
 
     fn has_room(&self, connection: ConnectionId, bytes: usize) -> bool {
-        self.clients.memory.account(connection).has_room(Resource::Responses, bytes)
+        self.clients
+            .memory
+            .with(|ledger| ledger.has_room(clock::now(), connection, Resource::Responses, bytes as u64))
     }
 
     fn has_room_for_watcher(&self, connection: ConnectionId) -> bool {

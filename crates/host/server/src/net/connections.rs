@@ -7,14 +7,13 @@ use crate::config::Config;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
-use std::task::{Context, Waker};
 use std::time::Duration;
 use synod_etcd::Refusal;
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::lock;
 use synod_runtime::warnings::Warnings;
-use synod_service::member::sharing::{Host, Ledger, Resource};
+use synod_service::member::sharing::{Change, Host, Ledger, Resource};
 use synod_service::member::{ConnectionId, Limit};
 use synod_storage::files::file_limit;
 use tokio::sync::{Notify, Semaphore};
@@ -56,8 +55,6 @@ pub(crate) struct ClientConnection {
     pub(super) waiting_requests: Counter,
     all: Arc<Clients>,
     close: Arc<Notify>,
-    /// Task that drives the connection, if it needs to know of waiting responses.
-    driver: Mutex<Option<Waker>>,
 }
 
 /// An admitted connection. It counts until this value is dropped.
@@ -109,7 +106,6 @@ impl Clients {
             waiting_requests: Counter::default(),
             all: Arc::clone(self),
             close,
-            driver: Mutex::default(),
         }))
     }
 }
@@ -156,14 +152,6 @@ impl ClientConnection {
         })
     }
 
-    /// Sets the task that drives the connection. It is woken when a response begins to wait for the client.
-    pub(crate) fn driven_by(&self, cx: &Context<'_>) {
-        match &mut *lock(&self.driver) {
-            Some(driver) => driver.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
-        }
-    }
-
     /// Counts a gRPC call of a known method for the metrics, until the result is dropped.
     pub(super) fn count_call(&self, path: &str) -> CountedCall {
         self.all.calls.start(path)
@@ -186,7 +174,7 @@ impl ClientConnection {
 
     /// Counts a request with its memory, until the result is dropped.
     pub(crate) fn begin(self: &Arc<Self>, memory: Charge) -> InProgress {
-        self.memory.with(Ledger::begin_request);
+        self.memory.record(Change::BeginRequest);
         InProgress { client: Arc::clone(self), memory, reserved: None }
     }
 
@@ -226,17 +214,10 @@ impl InProgress {
     pub(crate) fn connection(&self) -> &Arc<ClientConnection> {
         &self.client
     }
-
-    /// Wakes the task that drives the connection, so that it measures how long the client reads nothing.
-    pub(crate) fn wait_for_client(&self) {
-        if let Some(driver) = &*lock(&self.client.driver) {
-            driver.wake_by_ref();
-        }
-    }
 }
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.client.memory.with(|ledger, id| ledger.end_request(clock::now(), id));
+        self.client.memory.record(Change::EndRequest);
     }
 }

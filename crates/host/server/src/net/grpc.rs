@@ -131,6 +131,7 @@ pub(crate) async fn serve<M: Copy>(
     (method, is_streamed): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> bool),
     mut take: impl FnMut(Accepted<M>),
 ) {
+    let _tab = client.memory.open_tab();
     let pace = &Pace::new();
     let stream = Paced { stream: Corrected::new(stream), pace };
     let handshake = builder(bounds.streams_max, bounds.header_bytes_max).handshake::<_, Bytes>(stream);
@@ -145,7 +146,7 @@ pub(crate) async fn serve<M: Copy>(
 
     // Returns true if the connection is still open, but other tasks should run.
     let mut poll = |cx: &mut Context<'_>| {
-        client.driven_by(cx);
+        client.memory.begin_poll(cx);
         if is_stopping() && !mem::replace(&mut said_goodbye, true) {
             connection.graceful_shutdown();
         }
@@ -197,6 +198,7 @@ pub(crate) async fn serve<M: Copy>(
             }
         }
 
+        client.memory.end_poll();
         if let Some(bytes) = window.wanted(client, incoming.is_empty())
             && connection.set_initial_window_size(bytes).is_ok()
         {
@@ -439,6 +441,12 @@ impl Responder {
     pub(crate) async fn abandoned(&mut self) {
         // Both a reset and an error of the connection end the call.
         let _ = poll_fn(|cx| self.respond.poll_reset(cx)).await;
+    }
+
+    /// True if the client has the memory for a response of this size, in bytes.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        let resource = resource_of(bytes);
+        resource == Resource::Backlog || self.request.account().has_room(resource, (1 + self.copies) * bytes)
     }
 
     /// Sends a response of the etcd service.

@@ -1,5 +1,8 @@
 //! The [`Ledger`] of connections and memory, for all threads. The ledger decides, and this module counts,
 //! waits and closes.
+//!
+//! A gRPC connection counts on a [`Tab`] of its own, and settles that after each poll of its task. So its
+//! small requests do not take the ledger's lock.
 
 use super::Counter;
 use super::limit_counts::LimitCounts;
@@ -7,11 +10,12 @@ use bytes::Bytes;
 use std::collections::HashMap;
 use std::mem;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
 use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_runtime::os::clock;
 use synod_runtime::task::lock;
-use synod_service::member::sharing::{Host, LOGIN_TIMEOUT, Ledger, Resource};
+use synod_service::member::sharing::{Change, Host, LOGIN_TIMEOUT, Ledger, Resource, Tab};
 use synod_service::member::{ConnectionId, Limit};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -45,10 +49,29 @@ struct State {
 
 /// One connection's entry in the ledger.
 #[derive(Clone)]
-pub(crate) struct Account {
+pub(crate) struct Account(Arc<Entry>);
+
+struct Entry {
     budget: Arc<Budget>,
     id: ConnectionId,
+    /// Only the connection's own thread takes this lock often. It is taken before the ledger's.
+    local: Mutex<Option<Local>>,
 }
+
+/// The state of a connection with a tab.
+#[derive(Default)]
+struct Local {
+    tab: Tab,
+    /// The task that drives the connection, and settles the tab.
+    driver: Option<Waker>,
+    /// True if that task runs or was woken.
+    will_settle: bool,
+    /// The connection's user, once it was looked up in the current poll.
+    user: Option<Option<Arc<str>>>,
+}
+
+/// Settles and closes a tab when it is dropped.
+pub(super) struct OpenTab<'a>(&'a Account);
 
 /// Bytes that count until this value is dropped.
 pub(crate) struct Charge {
@@ -91,7 +114,7 @@ impl Budget {
     }
 
     pub(crate) fn account(self: &Arc<Self>, id: ConnectionId) -> Account {
-        Account { budget: Arc::clone(self), id }
+        Account(Arc::new(Entry { budget: Arc::clone(self), id, local: Mutex::default() }))
     }
 
     /// Uses the ledger, and closes the connections that it has given up.
@@ -113,7 +136,7 @@ impl Budget {
 
 impl Account {
     pub(crate) fn id(&self) -> ConnectionId {
-        self.id
+        self.0.id
     }
 
     /// Charges a user from now on.
@@ -127,7 +150,11 @@ impl Account {
     }
 
     pub(crate) fn user(&self) -> Option<Arc<str>> {
-        self.with(|ledger, id| ledger.user(id))
+        let look_up = || self.with(|ledger, id| ledger.user(id));
+        match &mut *lock(&self.0.local) {
+            Some(local) => local.user.get_or_insert_with(look_up).clone(),
+            None => look_up(),
+        }
     }
 
     /// True if the connection needs a login, and has none.
@@ -142,12 +169,20 @@ impl Account {
 
     /// True if the connection may take `bytes` more. Otherwise it should wait.
     pub(crate) fn has_room(&self, resource: Resource, bytes: usize) -> bool {
-        self.with(|ledger, id| ledger.has_room(clock::now(), id, resource, bytes as u64))
+        self.has_borrowed(resource, bytes)
+            || self.with(|ledger, id| ledger.has_room(clock::now(), id, resource, bytes as u64))
+    }
+
+    /// True if the connection is within its share of each of these resources.
+    pub(super) fn has_room_in_all(&self, resources: [Resource; 3]) -> bool {
+        let now = clock::now();
+        self.with(|ledger, id| resources.into_iter().all(|resource| ledger.has_room(now, id, resource, 0)))
     }
 
     /// True if the connection is far beyond its share. Then the member drops what cannot wait.
     pub(crate) fn is_exhausted(&self, resource: Resource, bytes: usize) -> bool {
-        self.with(|ledger, id| ledger.is_exhausted(id, resource, bytes as u64))
+        !self.has_borrowed(resource, bytes)
+            && self.with(|ledger, id| ledger.is_exhausted(id, resource, bytes as u64))
     }
 
     /// Counts bytes if the connection [has room](Account::has_room) for them.
@@ -185,17 +220,83 @@ impl Account {
 
     /// Records that the client has sent or read this many bytes.
     pub(crate) fn advance(&self, bytes: usize) {
-        self.with(|ledger, id| ledger.advance(clock::now(), id, bytes as u64));
+        self.record(Change::Advance(bytes as u64));
     }
 
     pub(super) fn close(&self) {
-        let state = &mut *lock(&self.budget.state);
-        state.signals.remove(&self.id);
-        state.ledger.close(self.id);
+        let state = &mut *lock(&self.0.budget.state);
+        state.signals.remove(&self.0.id);
+        state.ledger.close(self.0.id);
     }
 
     pub(super) fn with<T>(&self, action: impl FnOnce(&mut Ledger, ConnectionId) -> T) -> T {
-        self.budget.with(|ledger| action(ledger, self.id))
+        self.0.budget.with(|ledger| action(ledger, self.0.id))
+    }
+}
+
+/// The tab.
+impl Account {
+    /// Lets the connection count locally. Its task must then report each poll.
+    pub(super) fn open_tab(&self) -> OpenTab<'_> {
+        *lock(&self.0.local) = Some(Local::default());
+        OpenTab(self)
+    }
+
+    pub(super) fn begin_poll(&self, cx: &Context<'_>) {
+        if let Some(local) = &mut *lock(&self.0.local) {
+            local.driver.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+            local.will_settle = true;
+            local.user = None;
+        }
+    }
+
+    pub(super) fn end_poll(&self) {
+        if let Some(local) = &mut *lock(&self.0.local) {
+            local.will_settle = false;
+            self.settle(&mut local.tab);
+        }
+    }
+
+    /// Wakes the connection's task, so that it measures how long the client reads nothing.
+    pub(super) fn wake_driver(&self) {
+        lock(&self.0.local).iter_mut().for_each(Local::wake_driver);
+    }
+
+    /// Counts a change on the tab if there is one, and otherwise in the ledger.
+    pub(super) fn record(&self, change: Change) {
+        let mut local = lock(&self.0.local);
+        let Some(local) = &mut *local else {
+            return self.with(|ledger, id| ledger.record(clock::now(), id, change));
+        };
+        if !local.tab.try_record(change) {
+            self.with(|ledger, id| ledger.record_on(clock::now(), id, &mut local.tab, change));
+        }
+        local.wake_driver();
+    }
+
+    fn has_borrowed(&self, resource: Resource, bytes: usize) -> bool {
+        lock(&self.0.local).as_ref().is_some_and(|local| local.tab.covers(resource, bytes as u64))
+    }
+
+    fn settle(&self, tab: &mut Tab) {
+        if !tab.is_empty() {
+            self.with(|ledger, id| ledger.settle(clock::now(), id, tab));
+        }
+    }
+}
+
+impl Local {
+    fn wake_driver(&mut self) {
+        if !mem::replace(&mut self.will_settle, true) {
+            self.driver.iter().for_each(Waker::wake_by_ref);
+        }
+    }
+}
+
+impl Drop for OpenTab<'_> {
+    fn drop(&mut self) {
+        let mut local = lock(&self.0.0.local);
+        local.take().iter_mut().for_each(|local| self.0.settle(&mut local.tab));
     }
 }
 
@@ -212,9 +313,9 @@ impl Charge {
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = mem::replace(&mut self.bytes, bytes);
         if bytes > before {
-            self.account.with(|ledger, id| ledger.add(id, self.resource, (bytes - before) as u64));
+            self.account.record(Change::Add(self.resource, (bytes - before) as u64));
         } else if bytes < before {
-            self.account.with(|ledger, id| ledger.subtract(id, self.resource, (before - bytes) as u64));
+            self.account.record(Change::Subtract(self.resource, (before - bytes) as u64));
         }
     }
 
@@ -222,14 +323,14 @@ impl Charge {
     /// [advances](Account::advance).
     pub(crate) fn in_transfer(mut self) -> Charge {
         self.is_in_transfer = true;
-        self.account.with(|ledger, id| ledger.begin_transfer(clock::now(), id));
+        self.account.record(Change::BeginTransfer);
         self
     }
 
     /// Records that the bytes have arrived.
     pub(crate) fn end_transfer(&mut self) {
         if mem::take(&mut self.is_in_transfer) {
-            self.account.with(Ledger::end_transfer);
+            self.account.record(Change::EndTransfer);
         }
     }
 }

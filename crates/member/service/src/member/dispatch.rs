@@ -2,7 +2,7 @@
 
 use super::admission::Admit;
 use super::sharing::{Account, Share};
-use super::{Call, Caller, Config, Request, Services, consul, groups, http, zookeeper};
+use super::{Call, Caller, Config, Request, Services, consul, etcd, groups, http, zookeeper};
 use std::sync::Arc;
 use synod_auth::Auth;
 use synod_etcd::service::RpcKind;
@@ -13,6 +13,7 @@ const RENEWAL_ROUTES: [&str; 5] = ["/renew", "/renew/", "/heartbeat", "/check/pa
 pub(super) fn call_for(request: Request, config: &Config, services: &mut Services) -> Box<dyn Call> {
     match request {
         Request::Etcd(request) => services.etcd.call_for(&config.etcd, request),
+        Request::EtcdBatch(batch) => Box::new(etcd::BatchCall::new(batch)),
         Request::ZooKeeper(request) => zookeeper::call_for(config, request),
         Request::Http(request) => Box::new(http::HttpCall::new(request)),
         Request::Link(request) => groups::call_for(request),

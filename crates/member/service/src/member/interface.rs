@@ -167,6 +167,8 @@ pub enum Input {
 pub enum Request {
     /// A gRPC call of etcd's API.
     Etcd(etcd::Request),
+    /// Small calls of that API.
+    EtcdBatch(etcd::Batch),
     /// A connection or a command on ZooKeeper's port.
     ZooKeeper(zookeeper::Request),
     /// A request about the links between groups.
@@ -186,6 +188,8 @@ pub enum Message {
     Frames(Vec<Bytes>),
     /// The client sends no more, but still receives.
     End,
+    /// The size of each response that a front end has read for a batch, in bytes.
+    EtcdReads(Vec<Option<usize>>),
     /// The front end gives up a ZooKeeper connection.
     ZooKeeper(zookeeper::Violation),
 }
@@ -195,6 +199,8 @@ pub enum Message {
 pub enum Response {
     /// An output of a gRPC call.
     Etcd(etcd::Response),
+    /// The results of small calls.
+    EtcdBatch(etcd::Results),
     /// An output for a client of ZooKeeper.
     ZooKeeper(zookeeper::Response),
     /// A response about the links between groups.
@@ -207,11 +213,29 @@ pub enum Response {
     Admitted(Login),
 }
 
+impl Response {
+    /// Returns the approximate size in bytes, as far as it is known before a front end encodes it.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Response::Etcd(etcd::Response::Message(message, _)) => message.message_len(),
+            Response::Etcd(etcd::Response::Changes(parts)) => parts.iter().map(synod_etcd::message_len).sum(),
+            Response::ZooKeeper(zookeeper::Response::Frames { bytes, .. }) => bytes.len(),
+            Response::Consul(consul::Response::Read(answer, ..)) => answer.bytes,
+            Response::Http(http::Response::Encoded(encoded)) => encoded.body.len(),
+            _ => 0,
+        }
+    }
+}
+
 /// A front end takes the response of its own API. These functions panic for that of another one.
 impl Response {
     /// Returns the response to a [`Request::Etcd`].
     pub fn into_etcd(self) -> etcd::Response {
         select(self, selector!(Response::Etcd(response) => response))
+    }
+
+    pub(super) fn into_etcd_batch(self) -> etcd::Results {
+        select(self, selector!(Response::EtcdBatch(results) => results))
     }
 
     /// Returns the response to a [`Request::Link`].

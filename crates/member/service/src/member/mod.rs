@@ -35,6 +35,7 @@ pub use interface::{
     Audit, AuditResult, Caller, Config, ConnectionId, Deleted, Effect, Environment, Input, Message, Notice,
     Outbox, Output, Request, Response, TaskId,
 };
+pub use kernel::cost::Cost;
 pub use kernel::limit::Limit;
 pub use kernel::policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
 pub use kernel::progress::{Progress, Timings};
@@ -48,6 +49,7 @@ pub use synod_replica::disk_space::Growth;
 use crate::Machine;
 use admission::Guarded;
 use context::{Conditions, Context};
+use kernel::cost::{Memory, Work};
 use kernel::{
     Call, Job, admission, context, deletions, logins, progress, quotas, reads, tasks, tickets, trial,
 };
@@ -107,7 +109,7 @@ impl Member {
         let services = Services {
             watches: watches::Watches::default(),
             etcd: etcd::Etcd::new(&config, weak::find_keepers),
-            zookeeper: zookeeper::ZooKeeper::start(&config, &mut tasks),
+            zookeeper: zookeeper::ZooKeeper::new(&config),
             maintenance: maintenance::Maintenance::start(&config.maintenance, &mut tasks),
             // Each service spawns its jobs here.
             consul: consul::Consul::start(&config, &mut tasks),
@@ -196,6 +198,7 @@ impl Member {
         kernel.progress.follow(now, replica, env.timings(), tasks);
         services.activity.follow(now, replica, env.timings());
         services.etcd.follow(replica.machine_mut(), tasks);
+        services.zookeeper.follow(now, replica, &kernel.progress, tasks);
         services.watches.follow(replica, tasks);
         services.http.lock_waiters.wake(replica.machine_mut().models_mut().locks.take_changes(), tasks);
         kernel.space.follow(config.id, replica);

@@ -6,6 +6,7 @@
 #![expect(dead_code, reason = "these tests read the models directly, without queries")]
 
 mod applications;
+mod batches;
 mod changes;
 mod client;
 mod cluster;

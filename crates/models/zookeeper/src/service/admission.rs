@@ -6,7 +6,7 @@
 //! A digest is a fast hash of a password, so it is *withheld* from the log until an ACL needs it: until a
 //! write puts it into one, or is denied by one that names it. That write is then proposed again.
 
-use super::{Access, Client, ConnectionId, Login, Output, Turn};
+use super::{Access, Client, Login, Output, Turn};
 use crate::acl::{Caller, WITHHELD, digest_id};
 use crate::limits::Limit;
 use crate::protocol::{Acl, ErrorCode, Id, Request};
@@ -126,13 +126,13 @@ impl Admission {
     }
 
     /// Begins a check if the users have changed, and adopts its result.
-    pub(super) fn follow(&mut self, connection: ConnectionId, turn: &mut Turn<'_>) {
+    pub(super) fn follow(&mut self, turn: &mut Turn<'_>) {
         let verified = match self.check {
             Check::Running | Check::Revoked => return,
             Check::Done(access, checked) if checked == turn.users_revision && checked.is_some() => access,
             _ if turn.users_revision.is_none() => Access::User,
             _ if self.logins.is_empty() && !self.has("x509") && !self.has("sasl") => Access::Denied,
-            _ => return self.verify(connection, None, turn),
+            _ => return self.verify(None, turn),
         };
         let access = if turn.config.allows_anonymous { verified.max(Access::User) } else { verified };
         if access < self.access {
@@ -146,7 +146,6 @@ impl Admission {
     /// Adds a credential. As in ZooKeeper, a wrong password succeeds, but matches no ACL and no user.
     pub(super) fn add(
         &mut self,
-        connection: ConnectionId,
         scheme: &str,
         credential: &[u8],
         turn: &mut Turn<'_>,
@@ -176,23 +175,14 @@ impl Admission {
             let text = String::from_utf8_lossy(credential);
             let (user, password) = text.split_once(':').unwrap_or_default();
             self.logins.push(id);
-            self.verify(
-                connection,
-                Some(Login::Password { user: user.to_owned(), password: password.to_owned() }),
-                turn,
-            );
+            self.verify(Some(Login::Password { user: user.to_owned(), password: password.to_owned() }), turn);
         }
         Ok(())
     }
 
     /// Returns the reply to a token, or `None` if the login has failed. While the host verifies a proof, the
     /// request is pending, and runs again afterwards.
-    pub(super) fn continue_sasl(
-        &mut self,
-        connection: ConnectionId,
-        token: &[u8],
-        turn: &mut Turn<'_>,
-    ) -> Poll<Option<Bytes>> {
+    pub(super) fn continue_sasl(&mut self, token: &[u8], turn: &mut Turn<'_>) -> Poll<Option<Bytes>> {
         match mem::replace(&mut self.sasl, Sasl::Ended) {
             // The protocol does not name the mechanism, but Kerberos begins with a ticket.
             Sasl::Unused { nonce } if token.is_empty() => {
@@ -202,7 +192,7 @@ impl Admission {
             }
             Sasl::Challenged { nonce } => {
                 let Some(proof) = sasl::Proof::parse(token, &nonce) else { return Poll::Ready(None) };
-                self.verify(connection, Some(Login::Sasl(Box::new(proof))), turn);
+                self.verify(Some(Login::Sasl(Box::new(proof))), turn);
                 Poll::Pending
             }
             Sasl::Proved { confirmation } => Poll::Ready(Some(confirmation)),
@@ -215,9 +205,9 @@ impl Admission {
         self.sasl = Sasl::Proved { confirmation };
     }
 
-    fn verify(&mut self, connection: ConnectionId, login: Option<Login>, turn: &mut Turn<'_>) {
+    fn verify(&mut self, login: Option<Login>, turn: &mut Turn<'_>) {
         self.check = Check::Running;
-        turn.out.push(Output::Verify { connection, login });
+        turn.out.push(Output::Verify(login));
     }
 
     fn has(&self, scheme: &str) -> bool {

@@ -1,25 +1,25 @@
 //! One connection: its handshake, its queue of requests, and its output.
 
 mod commands;
+mod events;
 
 use super::admission::{Admission, SASL_FAILED};
-use super::interface::Purpose;
 use super::reads::{Count, Reader, with_watch};
 use super::renewal::Renewal;
 use super::{
-    Answered, Client, ConnectionId, ConnectionInfo, DISCONNECTED, Output, Progress, ReplicaRequest, Reply,
-    Stats, Token, Turn, UNTRUSTED, is_ordinary, rejection,
+    Access, Answered, Client, ConnectionId, ConnectionInfo, DISCONNECTED, Output, Progress, ReplicaRequest,
+    Reply, Stats, Turn, UNTRUSTED, is_ordinary, rejection,
 };
-use crate::acl::StoredAcl;
 use crate::command::{Applied, Attachment, Command, Written};
 use crate::limits::Limit;
 use crate::protocol::{
-    Acl, ConnectRequest, ConnectResponse, ErrorCode, Event, Request, Response, SessionId, Zxid, opcode,
+    ConnectRequest, ConnectResponse, ErrorCode, Event, Request, Response, SessionId, Zxid, opcode,
 };
-use crate::tree::{Change, DETACHED, Failure, LIST_PART_BYTES, LongList, limit_of, separate};
+use crate::tree::{DETACHED, Failure, LIST_PART_BYTES, ListPart, LongList, Tree, limit_of, separate};
 use bytes::Bytes;
+use events::Events;
 use sha1::{Digest, Sha1};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::task::Poll;
 use std::time::Duration;
@@ -48,40 +48,36 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 const MALFORMED: &str = "the client has sent a malformed frame";
 
+/// One client's connection. Its inputs take effect in its next [step](super::Service::deliver).
 #[derive(Debug)]
-pub(super) struct Connection {
+pub struct Connection {
     id: ConnectionId,
     client: Client,
     opened: Time,
     state: State,
     attachment: Option<Attachment>,
     renewal: Renewal,
-    pub(super) admission: Admission,
+    admission: Admission,
     /// True if the client has tried to set its watches again without a login.
     lacks_watches: bool,
     /// Requests without a reply, including those in flight.
     queue: VecDeque<Queued>,
-    pub(super) queued_bytes: usize,
+    queued_bytes: usize,
     /// Results for the head of the queue. They wait for the events before them.
     written: VecDeque<Written>,
     /// Maximum number of lookups in the next command.
     lookups_max: usize,
-    pub(super) answered: Vec<Answered>,
+    answered: Vec<Answered>,
     paused_until: Option<Time>,
     output: Outgoing,
-    /// Size of the changes that have fired its watches in this turn, in bytes.
-    pub(super) event_bytes: usize,
-    /// The ACLs of those changes. True for those that let it read.
-    readable: BTreeMap<StoredAcl, bool>,
+    events: Events,
     received: u64,
     /// True if the client sends no more frames.
-    pub(super) has_input_ended: bool,
+    has_input_ended: bool,
     /// Reason for closing the connection. No frame is added to the output afterwards.
     closing: Option<&'static str>,
-    /// Limits that have refused requests since the last turn.
+    /// Limits that have refused requests since the last step.
     reached: Vec<Limit>,
-    /// Its entry in the deadlines of the service. Zero before its first turn.
-    pub(super) deadline: Time,
 }
 
 #[derive(Debug)]
@@ -160,13 +156,11 @@ impl Connection {
             answered: Vec::new(),
             paused_until: None,
             output: Outgoing::default(),
-            event_bytes: 0,
-            readable: BTreeMap::new(),
+            events: Events::default(),
             received: 0,
             has_input_ended: false,
             closing: None,
             reached: Vec::new(),
-            deadline: Time::ZERO,
         }
     }
 
@@ -185,11 +179,28 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_heard(&mut self) {
+    /// Renews the session of a client whose frames have to wait.
+    pub fn on_heard(&mut self) {
         self.renewal.is_owed = true;
     }
 
-    pub(super) fn on_sent(&mut self, bytes: usize) {
+    /// Handles a client that has closed its side. The connection ends after the replies to its requests.
+    pub fn on_input_ended(&mut self) {
+        self.has_input_ended = true;
+    }
+
+    /// Accepts a [`Login::Sasl`](super::Login::Sasl) of this user.
+    pub fn on_proved(&mut self, user: &str, confirmation: Bytes) {
+        self.admission.on_proved(user, confirmation);
+    }
+
+    /// Handles the result of an [`Output::Verify`], according to the users at `users_revision`.
+    pub fn on_verified(&mut self, access: Access, users_revision: Option<u64>) {
+        self.admission.on_verified(access, users_revision);
+    }
+
+    /// Records that the client has taken this many bytes of [`Output::Send`].
+    pub fn on_sent(&mut self, bytes: usize) {
         self.output.passed_bytes = self.output.passed_bytes.saturating_sub(bytes);
     }
 
@@ -222,7 +233,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_renewed(&mut self, reply: &Reply) {
+    /// Handles the outcome of a [renewal](ReplicaRequest::Renew).
+    pub fn on_renewed(&mut self, reply: &Reply) {
         match reply {
             Reply::Renewed(true) => self.renewal.on_confirmed(),
             Reply::Failed(ClientError::Busy | ClientError::NoLeader | ClientError::Timeout) => {
@@ -247,48 +259,63 @@ impl Connection {
         }
     }
 
-    /// Sends the event of a watched change.
-    pub(super) fn on_change(&mut self, change: &Change, stats: &mut Stats) {
-        let Some(acl) = &change.acl else { return self.close_at(Limit::Events) };
-        self.event_bytes += change.bytes();
-        let check = || {
-            self.event_bytes += acl.bytes();
-            self.admission.caller.may(Acl::READ, acl)
-        };
-        let is_readable = acl.bytes() == 0 || *self.readable.entry(acl.clone()).or_insert_with(check);
-        if self.closing.is_none() && is_readable {
-            self.output.push_event(&change.event, change.zxid, stats);
-        }
-    }
-
-    pub(super) fn close(&mut self, why: &'static str) {
+    /// Closes the connection. Only the first reason counts.
+    pub fn close(&mut self, why: &'static str) {
         self.closing.get_or_insert(why);
     }
 
-    pub(super) fn close_at(&mut self, limit: Limit) {
+    /// Closes the connection, because it has reached a limit.
+    pub fn close_at(&mut self, limit: Limit) {
         self.reached.extend(self.closing.is_none().then_some(limit));
         self.close(limit.reason());
     }
 
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.output.unsent_bytes()
-    }
-
-    pub(super) fn long_read_bytes(&self) -> Option<usize> {
+    /// Returns the memory for the next step of a long list of children, in bytes, if there is one.
+    pub fn long_read_bytes(&self) -> Option<usize> {
         let State::Listing(_, list) = &self.state else { return None };
         Some(list.bytes() + 2 * LIST_PART_BYTES)
     }
 
-    pub(super) fn long_list(&mut self) -> Option<(&str, &mut LongList)> {
-        if let State::Listing(path, list) = &mut self.state { Some((path, list)) } else { None }
+    /// Returns the read of that list's next part, for another thread. The connection must not be
+    /// [served](super::Service::serve) until [`Connection::on_list_part`].
+    pub fn list_part(
+        &mut self,
+        tree: &Tree,
+    ) -> Option<impl FnOnce() -> Result<ListPart, ModelError> + use<>> {
+        let State::Listing(path, list) = &mut self.state else { return None };
+        Some(tree.next_children(path.clone(), list))
     }
 
-    pub(super) fn is_closing(&self) -> bool {
-        self.closing.is_some()
+    /// Keeps that part for the next step.
+    pub fn on_list_part(&mut self, part: ListPart) {
+        if let State::Listing(_, list) = &mut self.state {
+            list.part = Some(part);
+        }
     }
 
-    pub(super) fn wants_frames(&self) -> bool {
+    /// True if the queue has room. Otherwise the host stops reading until the next output.
+    pub fn wants_frames(&self) -> bool {
         self.closing.is_none() && self.queue.len() < QUEUED_MAX && self.queued_bytes < QUEUED_BYTES_MAX
+    }
+
+    /// Returns the size of the requests without a reply, in bytes.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// True after a successful handshake.
+    pub fn has_session(&self) -> bool {
+        self.attachment.is_some()
+    }
+
+    /// True if the connection has a session, and may use the tree.
+    pub fn is_admitted(&self) -> bool {
+        self.attachment.is_some() && !self.admission.is_denied()
+    }
+
+    /// Returns the requests that were answered since the last call.
+    pub fn take_answered(&mut self) -> Vec<Answered> {
+        mem::take(&mut self.answered)
     }
 
     pub(super) fn session(&self) -> Option<SessionId> {
@@ -310,14 +337,12 @@ impl Connection {
     }
 }
 
-/// Turns.
+/// Steps.
 impl Connection {
-    /// Prepares a step or a [flush](Connection::flush), after the turn's events.
+    /// Prepares a step or a [flush](Connection::flush), after the events.
     pub(super) fn refresh(&mut self, turn: &mut Turn<'_>) {
-        self.event_bytes = 0;
-        self.readable.clear();
         if self.closing.is_none() {
-            self.admission.follow(self.id, turn);
+            self.admission.follow(turn);
             self.closing = self.obstacle(turn);
         }
         self.paused_until.take_if(|until| *until <= turn.now);
@@ -341,30 +366,32 @@ impl Connection {
         Ok(Progress::Idle)
     }
 
-    /// Sends the output, and renews the session. Returns the next deadline, or `None` if the connection is
-    /// closed.
-    pub(super) fn flush(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
+    /// Sends the output, and renews the session.
+    pub(super) fn flush(&mut self, turn: &mut Turn<'_>) {
         turn.out.extend(self.reached.drain(..).map(Output::Refused));
         if !self.output.frames.is_empty() && self.admission.is_current(turn.users_revision) {
             let bytes = Bytes::from(mem::take(&mut self.output.frames));
             self.output.passed_bytes += bytes.len();
-            turn.out.push(Output::Send { connection: self.id, bytes });
+            turn.out.push(Output::Send(bytes));
         }
         // A handshake alone does not count: its client has given up, and must not leave a session.
         if self.has_input_ended && self.queue.is_empty() && self.output.frames.is_empty() {
             self.close(DISCONNECTED);
         }
         if let Some(why) = self.closing {
-            self.finish(why, turn);
-            return None;
+            turn.out.push(Output::Close(why));
+        } else if let Some(session) = self.session()
+            && self.renewal.maybe_begin(turn.now)
+        {
+            turn.out.push(Output::Submit(ReplicaRequest::Renew(session)));
         }
-        let end = self.stall_deadline(turn).map_or(self.renewal.end(), |at| at.min(self.renewal.end()));
-        let Some(session) = self.session() else { return Some(end) };
-        if self.renewal.maybe_begin(turn.now) {
-            self.submit(Purpose::Renewal, ReplicaRequest::Renew(session), turn);
-        }
-        let deadlines = [Some(end), self.renewal.due(), self.paused_until, self.login_deadline()];
-        deadlines.into_iter().flatten().min()
+    }
+
+    /// Returns the time of the next step, unless an input causes one before.
+    pub(super) fn deadline(&self, turn: &Turn<'_>) -> Time {
+        let of_session = [self.renewal.due(), self.paused_until, self.login_deadline()];
+        let of_session = of_session.into_iter().flatten().filter(|_| self.attachment.is_some());
+        of_session.chain(self.stall_deadline(turn)).fold(self.renewal.end(), Time::min)
     }
 
     /// Returns the reason why the connection may not continue.
@@ -396,7 +423,7 @@ impl Connection {
     }
 
     /// True if the handshake or the head of the queue can run.
-    pub(super) fn is_runnable(&self, turn: &Turn<'_>) -> bool {
+    fn is_runnable(&self, turn: &Turn<'_>) -> bool {
         let has_work = match (&self.state, self.queue.front()) {
             (State::Greeted(_), _) => true,
             _ if self.must_claim(turn) => true,
@@ -427,7 +454,7 @@ impl Connection {
         if matches!(self.state, State::Listing(..)) {
             // It holds its memory already, and other long reads may be waiting for that.
             return Ok(false);
-        } else if self.unsent_bytes() >= SMALL_BYTES {
+        } else if self.output.unsent_bytes() >= SMALL_BYTES {
             return Ok(true);
         } else if self.admission.is_denied() || opcode::is_write(head.opcode) {
             return Ok(false);
@@ -449,7 +476,7 @@ impl Connection {
             _ if self.must_claim(turn) => {
                 let claim = Command::Claim { attachment: self.attachment.expect("it has a session") };
                 self.state = State::Claiming;
-                self.submit(Purpose::Request, ReplicaRequest::Propose(claim.to_log()), turn);
+                turn.out.push(Output::Submit(ReplicaRequest::Propose(claim.to_log())));
             }
             (_, None) => unreachable!("the connection is runnable"),
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(head.opcode) => {
@@ -460,16 +487,16 @@ impl Connection {
             (_, Some(head)) if opcode::is_write(head.opcode) => self.propose_writes(has_room, turn),
             (State::Idle, Some(Queued { opcode: opcode::SYNC, .. })) => {
                 self.state = State::Syncing;
-                self.submit(Purpose::Request, ReplicaRequest::Barrier, turn);
+                turn.out.push(Output::Submit(ReplicaRequest::Barrier));
             }
             (_, Some(head)) => match Request::decode(head.frame.clone()) {
                 Ok((_, Request::Auth { scheme, credential })) => {
-                    let result = self.admission.add(self.id, &scheme, &credential, turn);
+                    let result = self.admission.add(&scheme, &credential, turn);
                     let result = self.counted(result.map(|()| Response::Empty))?;
                     self.conclude(Zxid(0), result, turn);
                 }
                 Ok((_, Request::Sasl { token })) => {
-                    if let Poll::Ready(token) = self.admission.continue_sasl(self.id, &token, turn) {
+                    if let Poll::Ready(token) = self.admission.continue_sasl(&token, turn) {
                         self.conclude(Zxid(0), Ok(Response::Sasl(token)), turn);
                     }
                 }
@@ -490,7 +517,7 @@ impl Connection {
         }
         let password_hash = Bytes::copy_from_slice(&Sha1::digest(&password));
         let command = Command::Connect { session, password_hash, timeout_ms: timeout_ms as u64, last_zxid };
-        self.submit(Purpose::Request, ReplicaRequest::Propose(command.to_log()), turn);
+        turn.out.push(Output::Submit(ReplicaRequest::Propose(command.to_log())));
         self.renewal = Renewal::new(turn.now, timeout);
         let read_only = read_only.map(|_| false);
         self.state = State::Connecting(ConnectResponse { timeout_ms, session, password, read_only });
@@ -592,26 +619,19 @@ impl Connection {
         stats.count_reply(now.since(arrived));
     }
 
-    /// Leaves the session with its full timeout after the last request, or ends that of an unknown client.
-    fn finish(&self, why: &'static str, turn: &mut Turn<'_>) {
-        if let Some(attachment) = self.attachment.filter(|_| why != DETACHED) {
-            // Some clients disconnect without waiting for the reply to `Close`.
-            let has_closed = self.queue.front().is_some_and(|head| head.opcode == opcode::CLOSE);
-            let is_unclaimed = attachment.number == 1 || turn.tree.is_unclaimed(attachment.session);
-            if has_closed
-                || self.login_deadline().is_some_and(|deadline| is_unclaimed || deadline <= turn.now)
-            {
-                turn.out.push(rejection(self.id, attachment));
-            } else if self.renewal.is_owed {
-                self.submit(Purpose::Renewal, ReplicaRequest::Renew(attachment.session), turn);
-            }
-        }
+    /// Returns the last request of a connection that has ended. It leaves the session with its full timeout
+    /// after the last request, or ends that of an unknown client.
+    pub(super) fn finish(&self, turn: &mut Turn<'_>) -> Option<ReplicaRequest> {
+        let why = self.closing.unwrap_or(DISCONNECTED);
         turn.stats.dropped += u64::from(!is_ordinary(why));
-        turn.out.push(Output::Close { connection: self.id, why });
-    }
-
-    fn submit(&self, purpose: Purpose, request: ReplicaRequest, turn: &mut Turn<'_>) {
-        turn.out.push(Output::Submit { token: Token(self.id, purpose), request });
+        let attachment = self.attachment.filter(|_| why != DETACHED)?;
+        // Some clients disconnect without waiting for the reply to `Close`.
+        let has_closed = self.queue.front().is_some_and(|head| head.opcode == opcode::CLOSE);
+        let is_unclaimed = attachment.number == 1 || turn.tree.is_unclaimed(attachment.session);
+        if has_closed || self.login_deadline().is_some_and(|deadline| is_unclaimed || deadline <= turn.now) {
+            return Some(rejection(attachment));
+        }
+        self.renewal.is_owed.then_some(ReplicaRequest::Renew(attachment.session))
     }
 }
 

@@ -55,7 +55,7 @@ impl Default for Config {
     }
 }
 
-/// Id of a connection. A service never repeats one.
+/// Id of a connection. The host never repeats one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -70,11 +70,11 @@ pub struct Client {
     pub password: [u8; 16],
 }
 
-/// State of the member in a turn.
+/// State of the member during a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conditions {
-    /// True unless the state is in quarantine.
-    pub is_trusted: bool,
+    /// The member's clock.
+    pub now: Time,
     /// Time since which the member makes no progress, for example without a leader. A connection is closed
     /// after a third of its session's timeout, which leaves its client time to find another member.
     pub stalled_since: Option<Time>,
@@ -84,29 +84,16 @@ pub struct Conditions {
     pub version: u8,
 }
 
-/// An effect that the host must carry out, in order.
+/// An effect of a connection. The host must carry them out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Sends whole frames. The host then calls [`on_sent`](super::Service::on_sent).
-    Send {
-        /// The receiver.
-        connection: ConnectionId,
-        /// The frames, with their lengths.
-        bytes: Bytes,
-    },
-    /// Closes a connection after its earlier frames. The service has forgotten it.
-    Close {
-        /// The connection.
-        connection: ConnectionId,
-        /// The reason. [`is_ordinary`](super::is_ordinary) tells if an operator needs it.
-        why: &'static str,
-    },
-    /// Calls [`serve`](super::Service::serve) when it is this connection's turn.
-    Runnable(ConnectionId),
+    /// Sends whole frames, with their lengths. The host then calls [`on_sent`](super::Connection::on_sent).
+    Send(Bytes),
+    /// Closes the connection after its earlier frames, for this reason. The host then
+    /// [removes](super::Service::remove) it.
+    Close(&'static str),
     /// Tells the audit log that a request has deleted nodes.
     Deleted {
-        /// The request's connection.
-        connection: ConnectionId,
         /// Paths of the nodes.
         paths: Vec<String>,
         /// Time of the request's arrival.
@@ -114,27 +101,18 @@ pub enum Output {
     },
     /// Counts and logs a refusal. It precedes the reply, or the end of the connection.
     Refused(Limit),
-    /// Passes a request to the replica. The host then calls [`on_reply`](super::Service::on_reply).
-    Submit {
-        /// Returned with the reply.
-        token: Token,
-        /// The request.
-        request: ReplicaRequest,
-    },
-    /// Finds the highest access of the connection's certificate and of all its logins so far. The host then
-    /// calls [`on_verified`](super::Service::on_verified).
-    Verify {
-        /// The connection.
-        connection: ConnectionId,
-        /// A further login.
-        login: Option<Login>,
-    },
+    /// Passes a request to the replica. The host then calls [`on_renewed`](super::Connection::on_renewed) for
+    /// a renewal, and otherwise [`on_reply`](super::Service::on_reply). One of each kind may be in flight.
+    Submit(ReplicaRequest),
+    /// Finds the highest access of the connection's certificate and of all its logins so far, including this
+    /// one. The host then calls [`on_verified`](super::Connection::on_verified).
+    Verify(Option<Login>),
 }
 
 /// State of a connection after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It waits for an input, or for [`Output::Runnable`].
+    /// It waits for an input, or for its [deadline](super::Service::deadline).
     Idle,
     /// It has more requests to run.
     Runnable,
@@ -153,16 +131,6 @@ pub struct Answered {
     pub arrived: Time,
     /// Size of the reply, in bytes.
     pub reply_bytes: usize,
-}
-
-/// Origin of a [`ReplicaRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Token(pub ConnectionId, pub(super) Purpose);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Purpose {
-    Request,
-    Renewal,
 }
 
 /// A request to the replica.
@@ -199,7 +167,7 @@ pub enum Login {
         /// The password.
         password: String,
     },
-    /// A proof of SASL. If it is right, the host first calls [`on_proved`](super::Service::on_proved).
+    /// A proof of SASL. If it is right, the host first calls [`on_proved`](super::Connection::on_proved).
     Sasl(Box<sasl::Proof>),
 }
 

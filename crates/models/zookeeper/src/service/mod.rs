@@ -1,8 +1,9 @@
 //! The connections of one member: order, watches, renewals and logins.
 //!
-//! The host passes inputs to a [`Service`], calls [`Service::turn`], and carries out the [`Output`]s.
-//! A turn only sends events and results. Requests run in [`Service::serve`], one bounded step of one
-//! connection at a time, so that the host can schedule its clients fairly.
+//! After each batch of applied commands, the host lets the [`Service`] [follow](Service::follow) the tree.
+//! Everything else happens in the steps of one [`Connection`], so that the host can schedule its clients
+//! fairly: it passes the inputs, calls [`Service::deliver`] and [`Service::serve`], and carries out the
+//! [`Output`]s.
 //!
 //! # Order on a connection
 //!
@@ -10,7 +11,7 @@
 //!   none of its later ones.
 //! - Writes at the head become one command, with the small reads between them. A connection has one command
 //!   in flight, so the replica cannot refuse a write and apply the next. An unknown outcome closes it.
-//! - A turn first sends the events of all applied changes, merged with the replies to writes by their zxids.
+//! - A step first sends the events of all applied changes, merged with the replies to writes by their zxids.
 //!   Only then do reads run. So an event precedes every reply that shows its change, and a watch fires only
 //!   for changes after its read.
 //! - If changes are unknown, as after a snapshot, all connections are closed. Clients then set their watches
@@ -24,20 +25,20 @@ mod reads;
 mod renewal;
 mod watches;
 
+pub use connection::Connection;
 pub use interface::{
     Access, Answered, Client, Conditions, Config, ConnectionId, ConnectionInfo, Login, Output, Progress,
-    ReplicaRequest, Reply, Stats, Token,
+    ReplicaRequest, Reply, Stats,
 };
 
 use crate::command::{Applied, Attachment, Command};
 use crate::limits::Limit;
-use crate::protocol::{SessionId, Zxid};
+use crate::protocol::SessionId;
 pub use crate::tree::ListPart;
 use crate::tree::{Changes, DETACHED, IMPORTING, Tree};
 use bytes::Bytes;
-use connection::Connection;
-use interface::Purpose;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use synod_protocols::Time;
 use synod_replica::model::ModelError;
 use watches::Watches;
@@ -51,40 +52,21 @@ pub fn is_ordinary(why: &str) -> bool {
     [DISCONNECTED, DETACHED].contains(&why)
 }
 
-/// The connections of one incarnation of a member. Inputs for a closed connection are ignored.
+/// The connections of one incarnation of a member. Its methods panic for one that is not open.
 #[derive(Debug, Default)]
 pub struct Service {
-    connections: Connections,
-    last_connection: u64,
-    /// Outputs of the inputs since the last turn.
-    outputs: Vec<Output>,
-    shared: Shared,
-}
-
-#[derive(Debug, Default)]
-struct Connections {
-    all: BTreeMap<ConnectionId, Box<Connection>>,
-    by_session: BTreeSet<(SessionId, ConnectionId)>,
-    /// Connections that the next turn visits.
-    ready: BTreeSet<ConnectionId>,
-    /// The deadline of each connection.
-    deadlines: BTreeSet<(Time, ConnectionId)>,
-    /// The next result of each connection whose command was applied.
-    results: BTreeSet<(Zxid, ConnectionId)>,
-}
-
-/// The part of the service that a [`Turn`] lends to its connections.
-#[derive(Debug, Default)]
-struct Shared {
     config: Config,
+    connections: BTreeMap<ConnectionId, Box<Connection>>,
+    by_session: BTreeSet<(SessionId, ConnectionId)>,
     watches: Watches,
-    stalled_since: Option<Time>,
-    users_revision: Option<u64>,
-    version: u8,
+    /// The paths on which the commands in flight may set watches.
+    followed: Watches,
+    /// Number of calls of [`Service::follow`] that have had changes.
+    rounds: u64,
     stats: Stats,
 }
 
-/// The surroundings of a connection during a turn or a step.
+/// The surroundings of a connection during a step.
 struct Turn<'a> {
     now: Time,
     tree: &'a Tree,
@@ -92,6 +74,7 @@ struct Turn<'a> {
     version: u8,
     config: &'a Config,
     watches: &'a mut Watches,
+    followed: &'a mut Watches,
     stats: &'a mut Stats,
     stalled_since: Option<Time>,
     /// Work of the step so far, in bytes.
@@ -99,354 +82,228 @@ struct Turn<'a> {
     out: &'a mut Vec<Output>,
 }
 
-/// Inputs. They take effect in the next turn, or in the next step of their connection.
+/// Inputs.
 impl Service {
     /// Creates a service without connections.
     pub fn new(config: Config) -> Service {
-        Service { shared: Shared { config, ..Shared::default() }, ..Service::default() }
+        Service { config, ..Service::default() }
     }
 
     /// Adds a connection. The host limits their number.
-    pub fn open(&mut self, now: Time, client: Client) -> ConnectionId {
-        self.last_connection += 1;
-        let id = ConnectionId(self.last_connection);
-        self.connections.all.insert(id, Box::new(Connection::new(now, id, client)));
-        self.connections.ready.insert(id);
-        id
+    pub fn open(&mut self, now: Time, id: ConnectionId, client: Client) {
+        self.connections.insert(id, Box::new(Connection::new(now, id, client)));
     }
 
-    /// Handles a frame without its length. The host passes it only if [`Service::wants_frames`].
+    /// Returns a connection, for the inputs that concern only itself.
+    #[expect(clippy::missing_panics_doc, reason = "the type documents it")]
+    pub fn connection(&mut self, id: ConnectionId) -> &mut Connection {
+        self.connections.get_mut(&id).expect("the connection is open")
+    }
+
+    /// Handles a frame without its length. The host passes it only if [`Connection::wants_frames`].
     pub fn on_frame(&mut self, now: Time, id: ConnectionId, frame: Bytes) {
-        self.shared.stats.received += 1;
-        if let Some(connection) = self.wake(id) {
-            connection.on_frame(now, frame);
-        }
+        self.stats.received += 1;
+        self.connection(id).on_frame(now, frame);
     }
 
-    /// Renews the session of a client whose frames have to wait.
-    pub fn on_heard(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.wake(id) {
-            connection.on_heard();
-        }
-    }
-
-    /// Records that the client has taken this many bytes of [`Output::Send`].
-    pub fn on_sent(&mut self, id: ConnectionId, bytes: usize) {
-        if let Some(connection) = self.wake(id) {
-            connection.on_sent(bytes);
-        }
-    }
-
-    /// Handles a client that has closed its side. The connection ends after the replies to its requests.
-    pub fn on_input_ended(&mut self, id: ConnectionId) {
-        if let Some(connection) = self.wake(id) {
-            connection.has_input_ended = true;
-        }
-    }
-
-    /// Handles the end of a connection. Its session continues.
-    pub fn on_closed(&mut self, id: ConnectionId) {
-        self.close(id, DISCONNECTED);
-    }
-
-    /// Closes a connection for a reason of the host.
-    pub fn close(&mut self, id: ConnectionId, why: &'static str) {
-        if let Some(connection) = self.wake(id) {
-            connection.close(why);
-        }
-    }
-
-    /// Closes a connection that has reached a limit of the host.
-    pub fn close_at(&mut self, id: ConnectionId, limit: Limit) {
-        if let Some(connection) = self.wake(id) {
-            connection.close_at(limit);
-        }
-    }
-
-    /// Handles the outcome of an [`Output::Submit`]. The host passes all that it has before the next turn.
-    pub fn on_reply(&mut self, Token(id, purpose): Token, reply: Reply) {
+    /// Handles the outcome of a command or a barrier. The host passes it before the connection's first step
+    /// after the command was applied.
+    pub fn on_reply(&mut self, id: ConnectionId, reply: Reply) {
         if let Reply::Applied(Applied::Connected(attachment)) = reply {
-            if self.connections.all.contains_key(&id) {
-                self.connections.by_session.insert((attachment.session, id));
-            } else if attachment.number == 1 {
-                // Nobody knows the password of this session.
-                self.outputs.push(rejection(id, attachment));
-            }
+            self.by_session.insert((attachment.session, id));
         }
-        match (self.wake(id), purpose) {
-            (Some(connection), Purpose::Request) => {
-                connection.on_reply(reply);
-                let next = connection.next_result();
-                self.connections.results.extend(next.map(|zxid| (zxid, id)));
-            }
-            (Some(connection), Purpose::Renewal) => connection.on_renewed(&reply),
-            (None, _) => {}
-        }
-    }
-
-    /// Accepts a [`Login::Sasl`] of this user.
-    pub fn on_proved(&mut self, id: ConnectionId, user: &str, confirmation: Bytes) {
-        if let Some(connection) = self.connections.all.get_mut(&id) {
-            connection.admission.on_proved(user, confirmation);
-        }
-    }
-
-    /// Handles the result of an [`Output::Verify`], according to the users at `users_revision`.
-    pub fn on_verified(&mut self, id: ConnectionId, access: Access, users_revision: Option<u64>) {
-        if let Some(connection) = self.wake(id) {
-            connection.admission.on_verified(access, users_revision);
-        }
+        self.connection(id).on_reply(reply);
     }
 
     /// Names the client of a connection. All connections of a client have one share of the watches.
     pub fn set_client(&mut self, id: ConnectionId, client: &str) {
-        if self.connections.all.contains_key(&id) {
-            self.shared.watches.set_client(id, client);
-        }
+        self.watches.set_client(id, client);
     }
 
-    fn wake(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        let connection = self.connections.all.get_mut(&id)?;
-        self.connections.ready.insert(id);
-        Some(connection)
-    }
-}
-
-/// Turns and steps.
-impl Service {
-    /// Sends events and results. The host calls this after replies, for new and closed connections, after
-    /// each flush of the replica, and at [`Service::deadline`].
-    ///
-    /// # Errors
-    /// The state cannot be read. The host tells the replica, and carries out the outputs.
-    pub fn turn(
-        &mut self,
-        now: Time,
-        tree: &mut Tree,
-        conditions: Conditions,
-        out: &mut Vec<Output>,
-    ) -> Result<(), ModelError> {
-        let Service { connections, shared, .. } = self;
-        out.append(&mut self.outputs);
-        let changes = tree.take_changes(!connections.all.is_empty());
-        shared.version = conditions.version;
-        if shared.users_revision != conditions.users_revision
-            || shared.stalled_since != conditions.stalled_since
-        {
-            shared.users_revision = conditions.users_revision;
-            shared.stalled_since = conditions.stalled_since;
-            connections.ready.extend(connections.all.keys());
-        }
-
-        let turn = &mut shared.turn(now, tree, out);
-        if let Some(why) = obstacle(tree, conditions, &changes) {
-            connections.close_all(why);
-        }
-        let result = connections.deliver(&changes, turn).inspect_err(|_| connections.close_all(UNTRUSTED));
-        connections
-            .ready
-            .extend(connections.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| id));
-        while let Some(id) = connections.ready.pop_first() {
-            let connection = connections.all.get_mut(&id).expect("only open connections are ready");
-            connection.refresh(turn);
-            if connection.is_runnable(turn) {
-                turn.out.push(Output::Runnable(id));
+    /// Passes the changes since the last call to the connections that they concern, and calls `wake` for
+    /// those. The host calls this after each flush of the replica, before any step.
+    pub fn follow(&mut self, tree: &mut Tree, mut wake: impl FnMut(ConnectionId)) {
+        let changes = tree.take_changes(!self.connections.is_empty());
+        if let Some(why) = obstacle(tree, &changes) {
+            for (id, connection) in &mut self.connections {
+                connection.close(why);
+                wake(*id);
             }
-            connections.flush(id, turn);
+            return;
         }
-        result
-    }
 
-    /// Runs some requests of a connection. A turn must have followed the last change of the state. Unless the
-    /// member `has_room` for unread replies, the step ends before a large one.
-    ///
-    /// # Errors
-    /// As [`Service::turn`]. If a read has only
-    /// [missed the caches](synod_replica::model::SharedMap::has_missed), the next step repeats its request.
-    pub fn serve(
-        &mut self,
-        now: Time,
-        tree: &Tree,
-        id: ConnectionId,
-        has_room: bool,
-        out: &mut Vec<Output>,
-    ) -> Result<Progress, ModelError> {
-        // Without connections there are no turns, so the service may not know the users before the first one.
-        let Some(connection) = self.connections.all.get_mut(&id).filter(|it| it.deadline > Time::ZERO) else {
-            return Ok(Progress::Idle);
-        };
-        let first = out.len();
-        let turn = &mut self.shared.turn(now, tree, out);
-        connection.refresh(turn);
-        let progress = connection.run(has_room, turn);
-        if progress.is_err() && !tree.map().has_missed() {
-            connection.close(UNTRUSTED);
-        }
-        self.connections.ready.remove(&id);
-        self.connections.flush(id, turn);
-        if !self.connections.all.contains_key(&id) {
-            // The host may drop the requests of a client that has left, so the next turn submits the last
-            // ones.
-            self.outputs.extend(out.extract_if(first.., |output| matches!(output, Output::Submit { .. })));
-        }
-        progress
-    }
-
-    /// Returns the read of the next part of a connection's [long list](Service::long_read_bytes), for another
-    /// thread. The connection must make no step until [`Service::on_list_part`].
-    pub fn list_part(
-        &mut self,
-        id: ConnectionId,
-        tree: &Tree,
-    ) -> Option<impl FnOnce() -> Result<ListPart, ModelError> + use<>> {
-        let (path, list) = self.connections.all.get_mut(&id)?.long_list()?;
-        Some(tree.next_children(path.to_owned(), list))
-    }
-
-    /// Keeps that part for the connection's next step.
-    pub fn on_list_part(&mut self, id: ConnectionId, part: ListPart) {
-        if let Some((_, list)) = self.connections.all.get_mut(&id).and_then(|it| it.long_list()) {
-            list.part = Some(part);
-        }
-    }
-
-    /// Returns the time of the next turn, unless something else causes one before.
-    pub fn deadline(&self) -> Option<Time> {
-        self.connections.deadlines.first().map(|(first, _)| *first)
-    }
-}
-
-impl Shared {
-    fn turn<'a>(&'a mut self, now: Time, tree: &'a Tree, out: &'a mut Vec<Output>) -> Turn<'a> {
-        let Shared { users_revision, version, stalled_since, .. } = *self;
-        let Shared { config, watches, stats, .. } = self;
-        Turn { now, tree, users_revision, version, config, watches, stats, stalled_since, work_bytes: 0, out }
-    }
-}
-
-impl Connections {
-    fn close_all(&mut self, why: &'static str) {
-        self.all.values_mut().for_each(|connection| connection.close(why));
-        self.ready.extend(self.all.keys());
-    }
-
-    /// Sends events and results in the order of their zxids.
-    fn deliver(&mut self, changes: &Changes, turn: &mut Turn<'_>) -> Result<(), ModelError> {
+        let mut woken = BTreeSet::new();
         for root in &changes.imported {
-            // The watches of lookups in a command are not set yet.
-            let unknown = self.all.iter().filter(|(_, it)| it.has_lookup_results()).map(|(id, _)| *id);
-            for id in Vec::from_iter(unknown.chain(turn.watches.of_subtree(root))) {
-                self.all.entry(id).and_modify(|connection| connection.close(IMPORTED));
-                self.ready.insert(id);
-            }
-        }
-
-        let mut bytes = 0;
-        let bytes_max = turn.config.event_bytes_max;
-        let share = bytes_max / self.all.len().max(1);
-        for change in &changes.nodes {
-            self.send_results_before(change.zxid, turn)?;
-            for id in turn.watches.trigger(&change.event) {
-                let connection = self.all.get_mut(&id).expect("watches end with their connection");
-                if bytes > bytes_max && connection.event_bytes > share
-                    || connection.unsent_bytes() > turn.config.unsent_bytes_max
-                {
-                    connection.close_at(Limit::Events);
-                }
-                let before = connection.event_bytes;
-                connection.on_change(change, turn.stats);
-                bytes += connection.event_bytes - before;
-                if connection.is_closing() {
-                    turn.watches.remove_all(id);
-                }
-                self.ready.insert(id);
+            for id in [&self.watches, &self.followed].map(|it| it.of_subtree(root)).into_iter().flatten() {
+                self.connection(id).close(IMPORTED);
+                woken.insert(id);
             }
         }
         for session in &changes.sessions {
             let connections = (*session, ConnectionId(0))..=(*session, ConnectionId(u64::MAX));
-            self.ready.extend(self.by_session.range(connections).map(|(_, id)| id));
+            woken.extend(self.by_session.range(connections).map(|(_, id)| id));
         }
-        self.send_results_before(Zxid(i64::MAX), turn)
+        self.trigger(changes, &mut woken);
+        woken.into_iter().for_each(wake);
     }
 
-    fn send_results_before(&mut self, end: Zxid, turn: &mut Turn<'_>) -> Result<(), ModelError> {
-        let is_due = |zxid: Zxid| zxid < end;
-        while let Some(&(_, id)) = self.results.first().filter(|(zxid, _)| is_due(*zxid)) {
-            self.results.pop_first();
-            let Some(connection) = self.all.get_mut(&id) else { continue };
-            while connection.next_result().is_some_and(is_due) {
-                connection.send_result(turn)?;
+    fn trigger(&mut self, changes: Changes, woken: &mut BTreeSet<ConnectionId>) {
+        self.rounds += u64::from(!changes.nodes.is_empty());
+        let mut bytes = 0;
+        let share = self.config.event_bytes_max / self.connections.len().max(1);
+        for change in changes.nodes {
+            let fired = self.watches.trigger(&change.event);
+            let mut followers = self.followed.trigger(&change.event);
+            followers.retain(|id| fired.binary_search(id).is_err());
+            if fired.is_empty() && followers.is_empty() {
+                continue;
             }
-            self.results.extend(connection.next_result().map(|zxid| (zxid, id)));
+
+            let event = Rc::new(change.event.clone());
+            for (at, id) in fired.iter().chain(&followers).copied().enumerate() {
+                let connection = self.connections.get_mut(&id).expect("watches end with their connection");
+                let before = connection.event_bytes(self.rounds);
+                if bytes > self.config.event_bytes_max && before > share
+                    || connection.unsent_bytes() > self.config.unsent_bytes_max
+                {
+                    connection.close_at(Limit::Events);
+                }
+                connection.on_change(&change, &event, at < fired.len());
+                bytes += connection.event_bytes(self.rounds) - before;
+                if connection.is_closing() {
+                    self.watches.remove_all(id);
+                    self.followed.remove_all(id);
+                }
+                woken.insert(id);
+            }
         }
-        Ok(())
+    }
+}
+
+/// Steps.
+impl Service {
+    /// Sends a connection's events and results, and handles its timeouts.
+    ///
+    /// # Errors
+    /// The state cannot be read. The host tells the replica, and closes the connection.
+    pub fn deliver(
+        &mut self,
+        id: ConnectionId,
+        tree: &Tree,
+        conditions: Conditions,
+        out: &mut Vec<Output>,
+    ) -> Result<(), ModelError> {
+        self.step(id, tree, conditions, out, |connection, turn| {
+            connection.send_arrived(turn)?;
+            connection.refresh(turn);
+            connection.flush(turn);
+            Ok(())
+        })
     }
 
-    fn flush(&mut self, id: ConnectionId, turn: &mut Turn<'_>) {
-        let connection = self.all.get_mut(&id).expect("it is open");
-        let deadline = connection.flush(turn);
-        if deadline != Some(connection.deadline) {
-            self.deadlines.remove(&(connection.deadline, id));
-            self.deadlines.extend(deadline.map(|deadline| (deadline, id)));
-        }
-        if let Some(deadline) = deadline {
-            connection.deadline = deadline;
-        } else {
-            self.by_session.remove(&(connection.session().unwrap_or_default(), id));
-            turn.watches.remove_all(id);
-            self.all.remove(&id);
-        }
+    /// Runs some requests of a connection, after [`Service::deliver`] in the same state. Unless the member
+    /// `has_room` for unread replies, the step ends before a large one.
+    ///
+    /// # Errors
+    /// As [`Service::deliver`]. If a read has only
+    /// [missed the caches](synod_replica::model::SharedMap::has_missed), the next step repeats its request.
+    pub fn serve(
+        &mut self,
+        id: ConnectionId,
+        tree: &Tree,
+        conditions: Conditions,
+        has_room: bool,
+        out: &mut Vec<Output>,
+    ) -> Result<Progress, ModelError> {
+        self.step(id, tree, conditions, out, |connection, turn| {
+            let progress = connection.run(has_room, turn);
+            if progress.is_err() && !tree.map().has_missed() {
+                connection.close(UNTRUSTED);
+            }
+            connection.flush(turn);
+            progress
+        })
+    }
+
+    /// Returns the time of a connection's next step, unless something else causes one before.
+    pub fn deadline(&mut self, id: ConnectionId, tree: &Tree, conditions: Conditions) -> Time {
+        self.step(id, tree, conditions, &mut Vec::new(), |connection, turn| connection.deadline(turn))
+    }
+
+    /// Forgets a connection that has ended. Its session continues, unless the request that this returns ends
+    /// it. The outcome of that request does not matter.
+    pub fn remove(
+        &mut self,
+        id: ConnectionId,
+        tree: &Tree,
+        conditions: Conditions,
+    ) -> Option<ReplicaRequest> {
+        let last =
+            self.step(id, tree, conditions, &mut Vec::new(), |connection, turn| connection.finish(turn));
+        let session = self.connections.remove(&id).and_then(|connection| connection.session());
+        self.by_session.remove(&(session.unwrap_or_default(), id));
+        self.watches.remove_all(id);
+        self.followed.remove_all(id);
+        last
+    }
+
+    fn step<T>(
+        &mut self,
+        id: ConnectionId,
+        tree: &Tree,
+        Conditions { now, stalled_since, users_revision, version }: Conditions,
+        out: &mut Vec<Output>,
+        step: impl FnOnce(&mut Connection, &mut Turn<'_>) -> T,
+    ) -> T {
+        let Service { config, connections, watches, followed, stats, .. } = self;
+        let work_bytes = 0;
+        let mut turn = Turn {
+            now,
+            tree,
+            users_revision,
+            version,
+            config,
+            watches,
+            followed,
+            stats,
+            stalled_since,
+            work_bytes,
+            out,
+        };
+        step(connections.get_mut(&id).expect("the connection is open"), &mut turn)
     }
 }
 
 /// Observation.
 impl Service {
-    /// True if the connection's queue has room. Otherwise the host stops reading until the next output.
-    pub fn wants_frames(&self, id: ConnectionId) -> bool {
-        self.connections.all.get(&id).is_some_and(|connection| connection.wants_frames())
-    }
-
-    /// Returns the size of a connection's requests without a reply, in bytes.
-    pub fn queued_bytes(&self, id: ConnectionId) -> usize {
-        self.connections.all.get(&id).map_or(0, |connection| connection.queued_bytes)
-    }
-
-    /// Returns the memory that a connection needs for the next step of a long read, in bytes, if it has one.
-    pub fn long_read_bytes(&self, id: ConnectionId) -> Option<usize> {
-        self.connections.all.get(&id)?.long_read_bytes()
-    }
-
-    /// True if the connection has a session, and may use the tree.
-    pub fn is_admitted(&self, id: ConnectionId) -> bool {
-        self.connections.all.get(&id).is_some_and(|one| one.session().is_some() && !one.admission.is_denied())
-    }
-
-    /// Returns a connection's answered requests since the last call, which follows each [`Output::Send`].
-    pub fn take_answered(&mut self, id: ConnectionId) -> Vec<Answered> {
-        self.connections.all.get_mut(&id).map(|one| std::mem::take(&mut one.answered)).unwrap_or_default()
-    }
-
-    /// Returns all connections, oldest first.
+    /// Returns all connections, in the order of their ids.
     pub fn connections(&self) -> impl ExactSizeIterator<Item = ConnectionInfo> {
-        self.connections.all.iter().map(|(id, connection)| connection.info(self.shared.watches.count_of(*id)))
+        self.connections.iter().map(|(id, connection)| connection.info(self.watches.count_of(*id)))
     }
 
     /// Returns the number of watched paths. A path counts once for each kind of watch.
     pub fn watched_paths(&self) -> usize {
-        self.shared.watches.paths()
+        self.watches.paths()
     }
 
     /// Returns the counters.
     pub fn stats(&self) -> Stats {
-        self.shared.stats
+        self.stats
     }
 }
 
+/// Handles the outcome of a request whose connection was removed. If that has created a session, nobody knows
+/// its password, so this returns the request that ends it.
+pub fn on_late_reply(reply: &Reply) -> Option<ReplicaRequest> {
+    let Reply::Applied(Applied::Connected(attachment @ Attachment { number: 1, .. })) = reply else {
+        return None;
+    };
+    Some(rejection(*attachment))
+}
+
 /// Returns the reason why no connection may continue.
-fn obstacle(tree: &Tree, conditions: Conditions, changes: &Changes) -> Option<&'static str> {
-    if !conditions.is_trusted {
-        Some(UNTRUSTED)
-    } else if tree.is_importing() {
+fn obstacle(tree: &Tree, changes: &Changes) -> Option<&'static str> {
+    if tree.is_importing() {
         Some(IMPORTING)
     } else if changes.are_lost {
         Some("this member has lagged behind, and cannot send all events")
@@ -456,7 +313,6 @@ fn obstacle(tree: &Tree, conditions: Conditions, changes: &Changes) -> Option<&'
 }
 
 /// Returns the request that ends the session of a closed connection.
-fn rejection(id: ConnectionId, attachment: Attachment) -> Output {
-    let request = ReplicaRequest::Propose(Command::Reject { attachment }.to_log());
-    Output::Submit { token: Token(id, Purpose::Request), request }
+fn rejection(attachment: Attachment) -> ReplicaRequest {
+    ReplicaRequest::Propose(Command::Reject { attachment }.to_log())
 }

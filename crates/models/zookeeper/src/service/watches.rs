@@ -108,11 +108,7 @@ impl Watches {
 
     /// Returns each connection that watches this change once, and removes the watches that fire only once.
     pub(super) fn trigger(&mut self, Event { kind, path }: &Event) -> Vec<ConnectionId> {
-        let once = match kind {
-            EventKind::Created | EventKind::Data => DATA,
-            EventKind::Deleted => DATA | CHILDREN,
-            EventKind::Children => CHILDREN,
-        };
+        let once = fired_once_by(*kind);
         let mut ids: Vec<ConnectionId> = self.watchers(path, once).collect();
         ids.iter().for_each(|id| self.remove(*id, path, once));
         ids.extend(self.watchers(path, PERSISTENT));
@@ -124,6 +120,13 @@ impl Watches {
         ids.sort_unstable();
         ids.dedup();
         ids
+    }
+
+    /// Removes a connection's watches that fire only once, for this change. Returns true if it had any.
+    pub(super) fn trigger_one(&mut self, id: ConnectionId, Event { kind, path }: &Event) -> bool {
+        let has_any = self.has(id, path, fired_once_by(*kind));
+        self.remove(id, path, fired_once_by(*kind));
+        has_any
     }
 
     /// Returns the connections that watch any node of a subtree.
@@ -158,6 +161,14 @@ impl Watches {
                 self.by_kind[bit].remove(path);
             }
         }
+    }
+}
+
+fn fired_once_by(kind: EventKind) -> Kinds {
+    match kind {
+        EventKind::Created | EventKind::Data => DATA,
+        EventKind::Deleted => DATA | CHILDREN,
+        EventKind::Children => CHILDREN,
     }
 }
 

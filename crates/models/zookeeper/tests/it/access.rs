@@ -98,16 +98,16 @@ fn after_a_change_of_users_nothing_passes_before_a_new_check() {
         let [id, other] = [(); 2].map(|()| {
             let id = member.connect();
             assert!(member.run(id, &[login("u:p"), watch_all()]).is_empty());
-            member.service.on_verified(id, Access::User, Some(1));
+            member.service.connection(id).on_verified(Access::User, Some(1));
             assert_eq!(member.run(id, &[]), ["ok", "ok"]);
             id
         });
         member.send(id, &[create("/a", 0)]);
         member.conditions.users_revision = Some(2);
         member.settle();
-        member.service.on_verified(other, Access::User, Some(2));
+        member.service.connection(other).on_verified(Access::User, Some(2));
         member.run(other, &[set("/", "1")]);
-        member.service.on_verified(id, access, Some(2));
+        member.service.connection(id).on_verified(access, Some(2));
         assert_eq!(member.run(id, &[]), expected);
         assert_eq!(member.has("/a"), access == Access::User);
     }
@@ -137,11 +137,11 @@ fn only_a_session_that_has_had_a_login_outlasts_a_connection_without_one() {
         let first = member.connect();
         if logs_in {
             member.run(first, &[login("u:p")]);
-            member.service.on_verified(first, Access::User, Some(1));
+            member.service.connection(first).on_verified(Access::User, Some(1));
             member.settle();
         }
         let (second, _) = member.resume(member.session(), Zxid(0));
-        member.service.on_closed(second);
+        member.remove(second, "the client has left");
         member.settle();
         assert_eq!(member.tree.sessions().len(), usize::from(logs_in));
     }
@@ -153,7 +153,7 @@ fn a_login_after_refused_watches_closes_the_connection() {
     member.conditions.users_revision = Some(1);
     let id = member.connect();
     member.run(id, &[Request::SetWatches(SetWatches::default()), login("u:p")]);
-    member.service.on_verified(id, Access::User, Some(1));
+    member.service.connection(id).on_verified(Access::User, Some(1));
     member.settle();
     assert!(member.closed.contains_key(&id) && member.tree.sessions().len() == 1);
 }

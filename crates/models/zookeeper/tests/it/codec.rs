@@ -90,7 +90,7 @@ fn damaged_requests_close_only_their_connection() {
     };
     let (mut other, mut id, mut member) = start();
     damage::decode_damaged("requests of ZooKeeper", &samples, INPUTS, |input| {
-        member.service.on_frame(member.now, id, Bytes::copy_from_slice(input));
+        member.service.on_frame(member.conditions.now, id, Bytes::copy_from_slice(input));
         member.settle();
         member.wait_ms(1);
         if member.closed.len() == 100 {

@@ -21,8 +21,7 @@ fn a_write_without_room_is_repeated_and_an_unknown_outcome_closes_the_connection
         let mut member = Member::new();
         let id = member.connect();
         member.send(id, &[create("/a", 0)]);
-        let (token, _) = member.submitted.pop_front().expect("a command");
-        member.service.on_reply(token, Reply::Failed(error));
+        member.fail(error);
         member.send(id, &[create("/a/b", 0)]);
         member.wait_ms(100);
         assert_eq!(member.run(id, &[]), expected);
@@ -73,7 +72,7 @@ fn the_last_request_before_a_disconnect_renews_the_session() {
     let id = member.connect();
     member.send(id, &[get("/")]);
     assert!(member.submitted.is_empty());
-    member.service.on_closed(id);
+    member.remove(id, "the client has left");
     member.turn();
     assert_eq!(member.submitted[0].1, ReplicaRequest::Renew(member.session()));
 }
@@ -82,23 +81,20 @@ fn the_last_request_before_a_disconnect_renews_the_session() {
 fn a_close_just_before_a_disconnect_ends_the_session() {
     let mut member = Member::new();
     let id = member.connect();
-    member.service.on_frame(member.now, id, frame(|out| Request::Close.encode(1, out)));
-    member.service.on_closed(id);
+    member.service.on_frame(member.conditions.now, id, frame(|out| Request::Close.encode(1, out)));
+    member.remove(id, "the client has left");
     member.settle();
     assert_eq!(member.tree.sessions().len(), 0);
 }
 
 #[test]
-fn a_snapshot_a_quarantine_and_a_long_election_close_connections() {
-    let faults: [fn(&mut Member); 3] = [
-        |member| member.tree.reload().expect("a readable state"),
-        |member| member.conditions.is_trusted = false,
-        |member| member.wait_ms(1_700),
-    ];
+fn a_snapshot_and_a_long_election_close_connections() {
+    let faults: [fn(&mut Member); 2] =
+        [|member| member.tree.reload().expect("a readable state"), |member| member.wait_ms(1_700)];
     // A stall does not put the events in doubt, so the applied write still gets its reply.
-    for (fault, replies) in faults.into_iter().zip([0, 0, 1]) {
+    for (fault, replies) in faults.into_iter().zip([0, 1]) {
         let mut member = Member::new();
-        member.conditions.stalled_since = Some(member.now);
+        member.conditions.stalled_since = Some(member.conditions.now);
         let id = member.connect();
         member.wait_ms(1_000);
         member.send(id, &[set("/", "1"), get("/")]);
@@ -115,7 +111,7 @@ fn requests_wait_for_a_client_that_does_not_read() {
     let id = member.connect();
     member.run(id, &[set("/", &"x".repeat(100_000))]);
     member.send(id, &vec![get("/"); 2_000]);
-    assert!(!member.service.wants_frames(id));
+    assert!(!member.service.connection(id).wants_frames());
     assert_eq!((member.read(id).len(), member.run(id, &[]).len()), (3, 3));
 }
 
@@ -152,9 +148,9 @@ fn a_restored_cluster_continues_no_session_and_accepts_no_client_that_is_ahead()
 fn a_long_pipeline_of_reads_takes_several_steps() {
     let mut member = Member::new();
     let id = member.connect();
-    member.steps = 0;
+    member.pauses = 0;
     assert_eq!(member.run(id, &vec![get("/"); 1_000]).len(), 1_000);
-    assert!((4..10).contains(&member.steps));
+    assert!((3..9).contains(&member.pauses));
 }
 
 #[test]
@@ -165,7 +161,7 @@ fn only_large_replies_wait_while_the_member_has_no_room() {
     member.has_room = false;
     assert_eq!(member.run(id, &[create("/a", 0), get("/a"), get("/"), get("/a")]), ["/a", ""]);
     for _ in 0..10 {
-        member.service.on_heard(id);
+        member.service.connection(id).on_heard();
         member.wait_ms(2_000);
         member.settle();
     }
@@ -184,6 +180,37 @@ fn reads_between_writes_share_their_command_and_watch_only_later_changes() {
     member.answer_all();
     member.turn();
     assert_eq!(member.read(id), ["ok", "1", "Data /", "ok", "2", "ok", "ok", "3"]);
+}
+
+#[test]
+fn a_connection_that_waits_for_its_turn_gets_each_event_once_and_in_order() {
+    for was_watching in [false, true] {
+        let mut member = Member::new();
+        let [id, other] = [(); 2].map(|()| member.connect());
+        let watch = || Request::GetData { path: "/a".into(), watch: true };
+        member.run(other, &[create("/a", 0)]);
+        member.run(id, &Vec::from_iter(was_watching.then(watch)));
+        member.send(id, &[set("/", "1"), watch(), set("/", "2")]);
+        member.waiting.push(id);
+        member.settle();
+        member.run(other, &[set("/a", "x"), set("/a", "y")]);
+
+        member.waiting.clear();
+        assert_eq!(member.run(id, &[]), ["ok", "", "ok", "Data /a"]);
+        member.run(other, &[set("/a", "z")]);
+        assert!(member.run(id, &[]).is_empty() && member.service.watched_paths() == 0);
+    }
+}
+
+#[test]
+fn a_read_in_a_command_does_not_watch_the_changes_before_it() {
+    let mut member = Member::new();
+    let [id, other] = [(); 2].map(|()| member.connect());
+    member.send(other, &[create("/a", 0)]);
+    member.send(id, &[set("/", "1"), Request::Exists { path: "/a".into(), watch: true }, set("/", "2")]);
+    assert_eq!(member.run(id, &[]), ["ok"; 3]);
+    member.run(other, &[delete("/a")]);
+    assert_eq!(member.run(id, &[]), ["Deleted /a"]);
 }
 
 #[test]
@@ -210,13 +237,11 @@ fn a_stall_that_is_short_for_its_session_closes_no_connection() {
     let mut member = Member::new();
     let id = member.connect();
     member.wait_ms(1_000);
-    member.conditions.stalled_since = Some(member.now);
+    member.conditions.stalled_since = Some(member.conditions.now);
     member.send(id, &[Request::Sync { path: "/".into() }, set("/", "1")]);
     member.wait_ms(2_200);
     assert_eq!(member.submitted.len(), 2, "the sync and a renewal");
-    for (token, _) in std::mem::take(&mut member.submitted) {
-        member.service.on_reply(token, Reply::Failed(ClientError::Timeout));
-    }
+    (0..2).for_each(|_| member.fail(ClientError::Timeout));
     member.turn();
     member.conditions.stalled_since = None;
     member.wait_ms(100);

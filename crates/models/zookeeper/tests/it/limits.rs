@@ -3,7 +3,7 @@
 use crate::member::*;
 use synod_replica::ClientError;
 use synod_zookeeper::protocol::*;
-use synod_zookeeper::service::{Config, Progress, Reply};
+use synod_zookeeper::service::{Config, Progress};
 use synod_zookeeper::{Limit, Limits};
 
 fn member(limits: Limits) -> Member {
@@ -40,8 +40,7 @@ fn a_connection_that_a_limit_closes_reports_it_once() {
     member.run(slow, &[watch_all()]);
     member.run(writer, &vec![set("/", ""); 20]);
     member.send(writer, &[set("/", "")]);
-    let (token, _) = member.submitted.pop_front().expect("a command");
-    member.service.on_reply(token, Reply::Failed(ClientError::DiskFull));
+    member.fail(ClientError::DiskFull);
     member.turn();
     assert_eq!((member.closed.len(), member.refused), (2, vec![Limit::Events, Limit::Disk]));
 }
@@ -129,15 +128,16 @@ fn a_long_list_yields_and_has_the_changes_between_its_parts() {
         member.send(writer, &[Request::Multi(changes)]);
 
         member.service.on_frame(
-            member.now,
+            member.conditions.now,
             reader,
             frame(|out| list("/p").encode(opcode::GET_CHILDREN, out)),
         );
         for _ in 0..3 {
-            let progress = member.service.serve(member.now, &member.tree, reader, true, &mut Vec::new());
+            let progress =
+                member.service.serve(reader, &member.tree, member.conditions, true, &mut Vec::new());
             assert!(matches!(progress, Ok(Progress::Runnable)));
         }
-        assert!(member.service.long_read_bytes(reader) > Some(400_000));
+        assert!(member.service.connection(reader).long_read_bytes() > Some(400_000));
         member.answer_all();
 
         let numbers = [0, 1].into_iter().chain(3..50).chain(100..100 + count);

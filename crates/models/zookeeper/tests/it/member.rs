@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use synod_protocols::Time;
+use synod_replica::ClientError;
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::{Context, DataModel, SharedMap};
 use synod_zookeeper::protocol::*;
@@ -16,13 +17,15 @@ pub(crate) struct Member {
     pub(crate) map: SharedMap,
     pub(crate) tree: Tree,
     pub(crate) service: Service,
-    pub(crate) now: Time,
     pub(crate) context: Context,
     pub(crate) conditions: Conditions,
     pub(crate) has_room: bool,
-    /// Number of steps of all connections.
-    pub(crate) steps: usize,
-    pub(crate) submitted: VecDeque<(Token, ReplicaRequest)>,
+    last_connection: u64,
+    /// The connections that make no step, as if they waited for their turn.
+    pub(crate) waiting: Vec<ConnectionId>,
+    /// Number of steps after which a connection had more to do.
+    pub(crate) pauses: usize,
+    pub(crate) submitted: VecDeque<(ConnectionId, ReplicaRequest)>,
     /// The commands that were applied.
     pub(crate) log: Vec<Bytes>,
     pub(crate) closed: BTreeMap<ConnectionId, &'static str>,
@@ -41,16 +44,17 @@ impl Member {
             tree: Tree::open(map.clone()).expect("empty"),
             map,
             service: Service::new(config),
-            now: Time::ZERO,
             context: Context::default(),
             conditions: Conditions {
-                is_trusted: true,
+                now: Time::ZERO,
                 stalled_since: None,
                 users_revision: None,
                 version: synod_replica::Versions::SECOND,
             },
             has_room: true,
-            steps: 0,
+            last_connection: 0,
+            waiting: Vec::new(),
+            pauses: 0,
             submitted: VecDeque::new(),
             log: Vec::new(),
             closed: BTreeMap::new(),
@@ -70,10 +74,12 @@ impl Member {
         last_zxid: Zxid,
     ) -> (ConnectionId, Option<SessionId>) {
         let client = Client { address: ([10, 0, 0, 1], 1).into(), certificate: None, password: PASSWORD };
-        let id = self.service.open(self.now, client);
+        self.last_connection += 1;
+        let id = ConnectionId(self.last_connection);
+        self.service.open(self.conditions.now, id, client);
         let password = Bytes::from_static(&PASSWORD);
         let request = ConnectRequest { last_zxid, timeout_ms: 8_000, session, password, read_only: None };
-        self.service.on_frame(self.now, id, frame(|out| request.encode(out)));
+        self.service.on_frame(self.conditions.now, id, frame(|out| request.encode(out)));
         self.settle();
         (id, self.frames(id).pop().map(|frame| ConnectResponse::decode(frame).expect("valid").session))
     }
@@ -84,8 +90,12 @@ impl Member {
 
     /// Sends requests. The xid of each is its opcode.
     pub(crate) fn send(&mut self, id: ConnectionId, requests: &[Request]) {
-        for request in requests {
-            self.service.on_frame(self.now, id, frame(|out| request.encode(request.opcode(), out)));
+        for request in requests.iter().filter(|_| !self.closed.contains_key(&id)) {
+            self.service.on_frame(
+                self.conditions.now,
+                id,
+                frame(|out| request.encode(request.opcode(), out)),
+            );
         }
         self.turn();
     }
@@ -120,36 +130,66 @@ impl Member {
 
     pub(crate) fn frames(&mut self, id: ConnectionId) -> Vec<Bytes> {
         let mut unread = self.unread.remove(&id).unwrap_or_default();
-        self.service.on_sent(id, unread.len());
+        if !self.closed.contains_key(&id) {
+            self.service.connection(id).on_sent(unread.len());
+        }
         std::iter::from_fn(|| split_frame(&mut unread, usize::MAX).expect("frames")).collect()
     }
 
+    /// Follows the tree, and lets each connection make all its steps.
     pub(crate) fn turn(&mut self) {
-        let mut outputs = Vec::new();
-        self.service.turn(self.now, &mut self.tree, self.conditions, &mut outputs).expect("a readable state");
-        for output in outputs.clone() {
-            let Output::Runnable(id) = output else { continue };
-            let mut progress = Progress::Runnable;
-            while progress == Progress::Runnable {
-                self.steps += 1;
-                progress = self
-                    .service
-                    .serve(self.now, &self.tree, id, self.has_room, &mut outputs)
-                    .expect("readable");
+        self.service.follow(&mut self.tree, |_| {});
+        for id in Vec::from_iter(self.service.connections().map(|connection| connection.id)) {
+            if !self.waiting.contains(&id) {
+                self.step(id);
             }
         }
-        assert!(self.service.deadline().is_none_or(|deadline| deadline > self.now), "the host would spin");
+    }
+
+    fn step(&mut self, id: ConnectionId) {
+        let mut outputs = Vec::new();
+        self.service.deliver(id, &self.tree, self.conditions, &mut outputs).expect("a readable state");
+        let mut progress = Progress::Runnable;
+        while progress == Progress::Runnable && !matches!(outputs.last(), Some(Output::Close(_))) {
+            progress = self
+                .service
+                .serve(id, &self.tree, self.conditions, self.has_room, &mut outputs)
+                .expect("readable");
+            self.pauses += usize::from(progress == Progress::Runnable);
+        }
         for output in outputs {
             match output {
-                Output::Send { connection, bytes } => {
-                    self.unread.entry(connection).or_default().extend_from_slice(&bytes)
-                }
-                Output::Close { connection, why } => _ = self.closed.insert(connection, why),
-                Output::Submit { token, request } => self.submitted.push_back((token, request)),
+                Output::Send(bytes) => self.unread.entry(id).or_default().extend_from_slice(&bytes),
+                Output::Close(why) => return self.remove(id, why),
+                Output::Submit(request) => self.submitted.push_back((id, request)),
                 Output::Refused(limit) => self.refused.push(limit),
-                Output::Verify { .. } | Output::Runnable(_) | Output::Deleted { .. } => {}
+                Output::Verify(_) | Output::Deleted { .. } => {}
             }
         }
+        let deadline = self.service.deadline(id, &self.tree, self.conditions);
+        assert!(deadline > self.conditions.now, "the host would spin");
+    }
+
+    pub(crate) fn remove(&mut self, id: ConnectionId, why: &'static str) {
+        self.closed.insert(id, why);
+        let last = self.service.remove(id, &self.tree, self.conditions);
+        self.submitted.extend(last.map(|request| (id, request)));
+    }
+
+    pub(crate) fn reply(&mut self, id: ConnectionId, request: &ReplicaRequest, reply: Reply) {
+        if self.closed.contains_key(&id) {
+            self.submitted.extend(on_late_reply(&reply).map(|request| (id, request)));
+        } else if let ReplicaRequest::Renew(_) = request {
+            self.service.connection(id).on_renewed(&reply);
+        } else {
+            self.service.on_reply(id, reply);
+        }
+    }
+
+    /// Fails the oldest request to the replica.
+    pub(crate) fn fail(&mut self, error: ClientError) {
+        let (id, request) = self.submitted.pop_front().expect("a request");
+        self.reply(id, &request, Reply::Failed(error));
     }
 
     /// Answers all requests to the replica, also those that follow.
@@ -162,13 +202,13 @@ impl Member {
     }
 
     pub(crate) fn answer_all(&mut self) {
-        while let Some((token, request)) = self.submitted.pop_front() {
-            let reply = match request {
+        while let Some((id, request)) = self.submitted.pop_front() {
+            let reply = match request.clone() {
                 ReplicaRequest::Propose(command) => Reply::Applied(self.apply(command)),
                 ReplicaRequest::Barrier => Reply::Reached,
                 ReplicaRequest::Renew(session) => Reply::Renewed(self.tree.leases().ttl(session.0).is_some()),
             };
-            self.service.on_reply(token, reply);
+            self.reply(id, &request, reply);
         }
     }
 
@@ -181,7 +221,7 @@ impl Member {
     }
 
     pub(crate) fn wait_ms(&mut self, millis: u64) {
-        self.now = self.now + Duration::from_millis(millis);
+        self.conditions.now = self.conditions.now + Duration::from_millis(millis);
         self.turn();
     }
 

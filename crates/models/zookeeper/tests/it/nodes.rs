@@ -88,10 +88,10 @@ fn a_large_subtree_is_counted_in_parts() {
     let id = member.connect();
     member.run(id, &["/a", "/a/b", "/ab", "/ab/c"].map(|path| create(path, 0)));
     member.run(id, &[Request::Multi(vec![create("/a/b/", Create::SEQUENTIAL); 5_000])]);
-    member.steps = 0;
+    member.pauses = 0;
     assert_eq!(
         member.run(id, &[Request::CountDescendants { path: "/a".into() }, get("//a")]),
         ["5001", "no node"]
     );
-    assert_eq!(member.steps, 3);
+    assert_eq!(member.pauses, 2);
 }

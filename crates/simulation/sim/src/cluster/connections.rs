@@ -205,7 +205,12 @@ impl Cluster<'_> {
         if connection.is_active() {
             self.schedule_tick(machine);
         }
-        inputs.into_iter().for_each(|input| self.tell(machine, input));
+        for input in inputs {
+            match input {
+                Input::Call { id, caller, request } => self.send_call(machine, id, caller, request),
+                input => self.tell(machine, input),
+            }
+        }
     }
 
     fn schedule_tick(&mut self, machine: u8) {

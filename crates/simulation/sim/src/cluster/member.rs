@@ -3,6 +3,7 @@
 //! Clients read their responses after random times, and a member that yields continues after a random time.
 //! So commands, compactions and faults happen between any two steps of a call.
 
+use super::batches::Worker;
 use super::clocks::WallClock;
 use super::connections::FrontEnd;
 use super::health::DiskMeter;
@@ -51,6 +52,7 @@ pub(super) struct Services {
     pub(super) member: Member,
     pub(super) rng: Rng,
     pub(super) front: FrontEnd,
+    pub(super) worker: Worker,
     /// True if the member has inputs that no run has seen.
     has_inputs: bool,
     /// Virtual time of the next [`Due::Member`].
@@ -122,6 +124,7 @@ impl Services {
             member: Member::new(config),
             rng,
             front: FrontEnd::new(script),
+            worker: Worker::default(),
             has_inputs: false,
             runs_at: NEVER,
             tickets: BTreeMap::new(),
@@ -147,6 +150,11 @@ impl Calls {
         let id = self.next_id();
         self.open.insert(id, OpenCall { machine, owner, shared, stalled_until: 0 });
         id
+    }
+
+    /// Returns the connection of an open call.
+    pub(super) fn connection_of(&self, call: TaskId) -> Option<ConnectionId> {
+        Some(self.open.get(&call)?.shared.unwrap_or(ConnectionId(call.0)))
     }
 
     pub(super) fn is_open(&self, call: TaskId) -> bool {
@@ -236,11 +244,7 @@ impl Cluster<'_> {
     ) -> TaskId {
         let id = self.calls.insert(machine, owner, None);
         let caller = self.connect_call(machine, Caller { connection: ConnectionId(id.0), ..caller });
-        let request = match (request, self.member(machine)) {
-            (Request::Etcd(call), Some(member)) => Request::Etcd(call.prepared(&member.config().etcd.limits)),
-            (request, _) => request,
-        };
-        self.tell(machine, Input::Call { id, caller, request });
+        self.send_call(machine, id, caller, request);
         id
     }
 
@@ -391,7 +395,6 @@ impl Cluster<'_> {
     }
 
     pub(super) fn execute_outbox(&mut self, machine: u8, out: Outbox) {
-        let now = self.run.now;
         self.execute_weak(machine);
         out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
         out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
@@ -399,20 +402,26 @@ impl Cluster<'_> {
         out.abandoned.into_iter().for_each(|ticket| self.abandon(machine, ticket));
         self.front_mut(machine).into_iter().for_each(FrontEnd::release_reserved);
         for (call, output) in out.outputs {
-            let mut output = match output {
-                member::Output::Part(part) => Output::Part(part),
-                member::Output::End(result) => Output::End(result),
-            };
-            if let Some(connection) = self.calls.open.get(&call).and_then(|open| open.shared) {
-                self.download(machine, connection, call, &mut output);
-            } else if matches!(output, Output::Part(_)) {
-                let at = now + self.delay(machine);
-                self.run.queue.push(at, Due::Credit { call: call.0 });
+            if let Some(output) = self.unless_of_batch(machine, call, output) {
+                self.send_output(machine, call, output);
             }
-            self.deliver(machine, call, output);
         }
         self.close_evicted(machine);
         self.each_workload(|workload, cluster| workload.on_served(cluster, machine));
+    }
+
+    pub(super) fn send_output(&mut self, machine: u8, call: TaskId, output: member::Output) {
+        let mut output = match output {
+            member::Output::Part(part) => Output::Part(part),
+            member::Output::End(result) => Output::End(result),
+        };
+        if let Some(connection) = self.calls.open.get(&call).and_then(|open| open.shared) {
+            self.download(machine, connection, call, &mut output);
+        } else if matches!(output, Output::Part(_)) {
+            let at = self.run.now + self.delay(machine);
+            self.run.queue.push(at, Due::Credit { call: call.0 });
+        }
+        self.deliver(machine, call, output);
     }
 
     fn on_notice(&mut self, machine: u8, notice: Notice) {

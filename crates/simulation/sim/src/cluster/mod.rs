@@ -4,6 +4,7 @@
 //! their host: it has the network, the disks and the clocks, and checks each log after every step. Any number
 //! of [`Workload`]s add clients and checks. The script alone determines the result.
 
+mod batches;
 pub(crate) mod clients;
 pub(crate) mod clocks;
 mod connections;
@@ -202,6 +203,7 @@ impl<'a> Cluster<'a> {
             Due::Client { client } => self.on_client(client),
             Due::Member { member } => self.on_member_timer(member),
             Due::Input { number } => self.on_delayed_input(number),
+            Due::Batches { member } => self.send_batches(member),
             Due::Credit { call } => self.on_credit(TaskId(call)),
             Due::Transfers { member } => self.on_transfers(member),
             Due::Power { member, is_on: true } => _ = self.as_machines().restart(member),

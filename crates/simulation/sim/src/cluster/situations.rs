@@ -44,6 +44,7 @@ situations! {
         COMPACTED_REVISION_READ = "oldest remaining revision was read",
         READ_COMPACTED = "compaction refused a read",
         LEASE_KEYS_REVOKED = "revocation deleted keys",
+        BATCH_SHARED = "small requests shared a batch",
         PUT_WITHOUT_LEASE = "put came after the revocation of its lease",
     }
     /// Situations of restores and recoveries.

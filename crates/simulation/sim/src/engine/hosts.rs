@@ -213,6 +213,7 @@ pub(crate) trait World<'a>: Sized {
             | Due::Seek { .. }
             | Due::Member { .. }
             | Due::Input { .. }
+            | Due::Batches { .. }
             | Due::Credit { .. }
             | Due::Transfers { .. }
             | Due::Clocks

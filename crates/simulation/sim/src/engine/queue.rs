@@ -36,6 +36,8 @@ pub(crate) enum Due {
     Member { member: u8 },
     /// A member's services get the input with this number.
     Input { number: u32 },
+    /// A member's front end sends the small requests that it has collected.
+    Batches { member: u8 },
     /// The client of a call has read one response.
     Credit { call: u64 },
     /// Bytes move on the connections of a member's clients.

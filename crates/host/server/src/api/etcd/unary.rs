@@ -1,7 +1,8 @@
 //! Calls with one request and one response, which may be sent in parts.
 //!
-//! A put or a short read has no task: the handle keeps it until its response. Other calls may wait for long,
-//! so a task notices if their client leaves.
+//! Small requests share the calls of their [`Batches`], and their keys are read on this thread. They have no
+//! task, and neither has another put or range: the handle keeps it until its response. Other calls may wait
+//! for long, so a task notices if their client leaves.
 
 use super::{Received, Writer, admit_large, caller_of, within};
 use crate::handle::{Call, Handle};
@@ -13,7 +14,7 @@ use synod_etcd::Refusal;
 use synod_etcd::service::Rpc;
 use synod_protocols::Time;
 use synod_service::member;
-use synod_service::member::etcd::{Request, Response};
+use synod_service::member::etcd::{Batches, Outcome, Request, Response};
 
 /// The methods that begin without a task.
 const QUICK: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
@@ -31,7 +32,32 @@ pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
 
     if request.message.is_none() {
         handle.executor().spawn(client, decompress(handle.clone(), caller, request, payload, responder));
-    } else if QUICK.contains(&rpc.route.name) {
+    } else if request.is_small() {
+        handle.collect(caller, request, responder, begin_small);
+    } else {
+        begin_alone(handle, caller, request, responder);
+    }
+}
+
+fn begin_small(handle: &Handle, mut batches: Batches<Responder>) {
+    if let Some((caller, request, responder)) = batches.take_lone() {
+        return begin_alone(handle, caller, request, responder);
+    }
+    for (caller, request, waiting) in batches.into_calls() {
+        handle.submit(caller, request, |output, call| {
+            let report = waiting.finish(output, Responder::has_room, |responder, outcome| match outcome {
+                Outcome::Ended(Ok(response)) => respond(responder, response),
+                Outcome::Ended(Err(rejection)) => responder.refuse(&rejection.into()),
+                Outcome::Alone(caller, request) => begin_alone(call.handle(), caller, request, responder),
+            });
+            report.into_iter().for_each(|report| call.send(report));
+        });
+    }
+}
+
+fn begin_alone(handle: &Handle, caller: member::Caller, request: Request, responder: Responder) {
+    let deadline = caller.deadline;
+    if QUICK.contains(&request.rpc.route.name) {
         handle.submit(caller, member::Request::Etcd(request), move |output, call| {
             match Received::from(output) {
                 Received { response, is_last: true } => respond(responder, response),
@@ -45,7 +71,7 @@ pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
         });
     } else {
         let call = handle.open(caller, member::Request::Etcd(request));
-        handle.executor().spawn(client, finish(call, None, responder, deadline));
+        handle.executor().spawn(&responder.connection(), finish(call, None, responder, deadline));
     }
 }
 

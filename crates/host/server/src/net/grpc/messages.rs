@@ -130,7 +130,7 @@ impl Messages {
             // `poll_capacity` reports only increases.
             let capacity = match self.stream.capacity() {
                 0 => {
-                    self.request.wait_for_client();
+                    self.request.account().wake_driver();
                     match poll_fn(|cx| self.stream.poll_capacity(cx)).await {
                         Some(Ok(capacity)) => capacity,
                         Some(Err(_)) | None => return Err(Disconnected),

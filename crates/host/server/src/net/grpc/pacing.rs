@@ -54,7 +54,7 @@ impl Pace {
     /// Returns the end of the pause, if the connection has one.
     pub(super) fn end_poll(&self, client: &ClientConnection, calls: u32) -> Option<Time> {
         let resources = [Resource::Backlog, Resource::Responses, Resource::Streams];
-        if calls > 0 && resources.iter().any(|resource| !client.memory.has_room(*resource, 0)) {
+        if calls > 0 && !client.memory.has_room_in_all(resources) {
             self.paused_until.set(Some(clock::now() + ROOM_PAUSE + CALL_PAUSE * calls));
         }
         self.paused_until.get()

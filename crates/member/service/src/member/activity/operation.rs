@@ -26,6 +26,8 @@ pub(super) struct Operation {
     /// True if waiting is its purpose, as for a watch or a lock. Such a request is never slow.
     pub may_wait: bool,
     pub is_monitoring: bool,
+    /// True if it is the first of several requests in one call.
+    pub is_batch: bool,
 }
 
 /// The beginning of a key. It needs no allocation, and does not keep its request in memory.
@@ -40,12 +42,19 @@ impl Operation {
     pub(super) fn of(request: &Request) -> Option<Operation> {
         match request {
             Request::Etcd(request) => Some(of_etcd(request)),
+            Request::EtcdBatch(batch) => Some(Operation { is_batch: true, ..of_etcd(&batch.requests[0]) }),
             Request::Http(request) => Some(of_http(request)),
             Request::Consul(request) => Some(of_consul(request)),
             Request::ZooKeeper(_) => Some(Operation::new(Api::ZooKeeper, "session", b"")),
 
             _ => None,
         }
+    }
+
+    /// Describes another request of the same batch.
+    pub(super) fn next_in_batch(&self, message: &[u8]) -> Operation {
+        let key = Key::new(&[key_of_etcd(self.name, message).unwrap_or_default()]);
+        Operation { key, request_bytes: message.len(), ..*self }
     }
 
     /// Describes a frame that begins with an xid and this opcode.
@@ -93,6 +102,7 @@ impl Operation {
             is_write: false,
             may_wait: false,
             is_monitoring: false,
+            is_batch: false,
         }
     }
 }
@@ -134,12 +144,7 @@ impl fmt::Display for Key {
 fn of_etcd(request: &etcd::Request) -> Operation {
     let name = request.rpc.route.name.rsplit('/').next().unwrap_or_default();
     let message = request.message.as_deref().unwrap_or_default();
-    let key = match name {
-        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Lock" | "Unlock" | "Campaign" | "Leader"
-        | "Observe" => field(message, 1),
-        "Txn" => key_of_txn(message),
-        _ => None,
-    };
+    let key = key_of_etcd(name, message);
     let ends_soon =
         matches!(request.rpc.kind, RpcKind::Unary | RpcKind::Pipelined) && request.message.is_some();
     Operation {
@@ -147,6 +152,15 @@ fn of_etcd(request: &etcd::Request) -> Operation {
         may_wait: !ends_soon || matches!(name, "Snapshot" | "Defragment"),
         is_monitoring: matches!(name, "Status" | "MemberList" | "Check"),
         ..Operation::new(Api::Etcd, name, key.unwrap_or_default())
+    }
+}
+
+fn key_of_etcd<'a>(method: &str, message: &'a [u8]) -> Option<&'a [u8]> {
+    match method {
+        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Lock" | "Unlock" | "Campaign" | "Leader"
+        | "Observe" => field(message, 1),
+        "Txn" => key_of_txn(message),
+        _ => None,
     }
 }
 
@@ -188,6 +202,7 @@ fn of_http(request: &http::Request) -> Operation {
         is_write: !name.starts_with("GET "),
         may_wait: is_monitoring || request.is_long_poll(),
         is_monitoring,
+        is_batch: false,
     }
 }
 

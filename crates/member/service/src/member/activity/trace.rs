@@ -6,8 +6,7 @@ use super::ranking::Source;
 use super::slow::SLOW;
 use super::timeline::{RESOLUTION, Waits};
 use crate::member::admission::Guarded;
-use crate::member::{Client, Context, Job, Notice, Output, Rejection, Request, Response, consul, etcd, http};
-use prost::Message;
+use crate::member::{Client, Context, Job, Notice, Output, Rejection, Request, Response, etcd, http};
 use std::mem;
 use std::task::Poll;
 use std::time::Duration;
@@ -100,7 +99,8 @@ impl Trace {
         let mut ending = cx.task.is_cancelled.then_some(cancellation);
         for (_, output) in cx.out.outputs[self.first_output..].iter().filter(|(id, _)| *id == cx.id()) {
             if let Output::Part(response) | Output::End(Ok(response)) = output {
-                bytes += size(response);
+                bytes += response.size();
+                self.has_responded = true;
             }
             if let Output::End(result) = output {
                 ending = Some(classify(result, operation));
@@ -122,7 +122,11 @@ impl Trace {
         self.counted_work = work;
         bytes += mem::take(&mut operation.request_bytes);
 
-        count(cx, operation, ending.unwrap_or(Ending::Uncounted), bytes, new_work);
+        if operation.is_batch {
+            ending = record_batch(cx, operation, new_work).or(ending);
+        } else {
+            count(cx, operation, ending.unwrap_or(Ending::Uncounted), bytes, new_work);
+        }
 
         let Some(ending) = ending else { return };
         let total = cx.now.since(record.arrived).max(work);
@@ -134,6 +138,21 @@ impl Trace {
         }
         self.operation = None;
     }
+}
+
+/// Records the requests that the current batch has ended, each with its share of the work. Returns the ending
+/// of one without a success.
+fn record_batch(cx: &mut Context<'_>, first: &Operation, work: Duration) -> Option<Ending> {
+    let served = mem::take(&mut cx.services.etcd.served);
+    let work = work / served.len().max(1) as u32;
+    let success = if first.name == "Range" { Ending::Read } else { Ending::Written };
+    let mut failure = None;
+    for etcd::Served { message, result } in &served {
+        let operation = first.next_in_batch(message);
+        let ending = result.as_ref().map_or_else(|refusal| *failure.insert(ending_of(refusal)), |_| success);
+        count(cx, &operation, ending, message.len() + result.as_ref().unwrap_or(&0), work);
+    }
+    failure
 }
 
 /// Records a request that the current ZooKeeper connection has answered, with its share of the work.
@@ -202,9 +221,7 @@ fn classify(result: &Result<Response, Rejection>, operation: &Operation) -> Endi
                 | Rejection::Group(_)
                 | Rejection::Replica(ClientError::Busy)
         )),
-        Ok(Response::Etcd(etcd::Response::Refused(refusal))) => {
-            error(refusal.code == Code::Unavailable || refusal.message == Refusal::NO_SPACE.message)
-        }
+        Ok(Response::Etcd(etcd::Response::Refused(refusal))) => ending_of(refusal),
         Ok(Response::Etcd(etcd::Response::Message(message, _))) if message.is_change() => Ending::Written,
         Ok(Response::Http(http::Response::Failure(failure))) => match failure.status.as_u16() {
             404 if !operation.is_write => Ending::Read,
@@ -215,13 +232,8 @@ fn classify(result: &Result<Response, Rejection>, operation: &Operation) -> Endi
     }
 }
 
-/// Returns the approximate size of a response, as far as it is known before a front end encodes it.
-fn size(response: &Response) -> usize {
-    match response {
-        Response::Etcd(etcd::Response::Message(message, _)) => message.message_len(),
-        Response::Etcd(etcd::Response::Changes(parts)) => parts.iter().map(Message::encoded_len).sum(),
-        Response::Consul(consul::Response::Read(answer, ..)) => answer.bytes,
-        Response::Http(http::Response::Encoded(encoded)) => encoded.body.len(),
-        _ => 0,
-    }
+fn ending_of(refusal: &Refusal) -> Ending {
+    let is_failure = matches!(refusal.code, Code::Unavailable | Code::DeadlineExceeded)
+        || refusal.message == Refusal::NO_SPACE.message;
+    if is_failure { Ending::Failed } else { Ending::Refused }
 }

@@ -3,8 +3,7 @@
 
 use super::retry::Retry;
 use super::{Response, fetch_state, read_state, respond};
-use crate::member::sharing::STREAM_PART_BYTES;
-use crate::member::{self, Call, Context, Policy, Rejection, Ticket, session};
+use crate::member::{self, Call, Context, Cost, Memory, Policy, Rejection, Ticket, Work, session};
 use std::mem;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Login, NameKind, PermissionType, Route};
@@ -149,10 +148,8 @@ impl Exchange {
                 Stage::Responding => {
                     let index = |cx: &mut Context<'_>| read_state(cx, |it| it.inventory_index(&agent.node));
                     if ready!(cx.check_without_waiting(index))? != *seen {
-                        if agent.is_remote() {
-                            ready!(cx.room(STREAM_PART_BYTES));
-                        }
-                        ready!(cx.long_step());
+                        let memory = if agent.is_remote() { Memory::Unknown } else { Memory::None };
+                        ready!(cx.declare(Cost { memory, work: Work::Long }));
                     }
                     return cx.without_waiting(|cx| {
                         let acknowledgement = read_state(cx, |consul| consul.acknowledge(agent, *seen))?;

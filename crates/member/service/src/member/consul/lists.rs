@@ -11,7 +11,7 @@
 
 use super::{SharedAnswer, read_state};
 use crate::member::reads::Reader;
-use crate::member::{Context, Rejection, TaskId};
+use crate::member::{Context, Memory, Rejection, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Poll, ready};
@@ -203,7 +203,7 @@ impl List {
 
         // No call holds the memory of a first part yet, so thousands of them must not wait with one.
         let bytes = reader.bytes();
-        ready!(cx.hold(bytes));
+        ready!(cx.declare(Memory::Working(bytes)));
         let view = cx.state().consul().view();
         let parts = Parts { view, reader, is_too_large: false, progress: Ok(Progress::Unfinished(bytes)) };
         let parts = Arc::new(Mutex::new(parts));
@@ -218,7 +218,9 @@ impl List {
         reader: &mut PartReader,
     ) -> Poll<Result<(), Rejection>> {
         let Some(reading) = &mut self.reading else { return Poll::Ready(Ok(())) };
-        if !reader.is_running() && cx.hold(reading.bytes / self.readers.len()).is_pending() {
+        if !reader.is_running()
+            && cx.declare(Memory::Working(reading.bytes / self.readers.len())).is_pending()
+        {
             ready!(cx.until(reading.expires));
             self.reading = None;
             cx.release();

@@ -7,8 +7,8 @@ use super::lists::{self, Wanted};
 use super::retry::Retry;
 use super::stream::ListStream;
 use super::{Freshness, Holder, Response, SharedAnswer, read_state, respond};
-use crate::member::sharing::{STREAM_PART_BYTES, has_room};
-use crate::member::{self, Call, Client, Context, Policy, Rejection};
+use crate::member::sharing::has_room;
+use crate::member::{self, Call, Client, Context, Memory, Policy, Rejection};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Route};
@@ -111,12 +111,7 @@ impl Call for ReadCall {
                         cx.release();
                         Stage::Streaming(Box::new(ListStream::new(listing.clone(), index)))
                     }
-                    Some(answer) => {
-                        if cx.task.held > 0 {
-                            cx.reserve(cx.task.held);
-                        }
-                        return respond(response(cx, &self.read.query, answer));
-                    }
+                    Some(answer) => return respond(response(cx, &self.read.query, answer)),
                 },
                 Stage::Blocked(waiter) => {
                     if cx.services.consul.waiters.contains(waiter) {
@@ -130,9 +125,10 @@ impl Call for ReadCall {
                 Stage::Streaming(stream) => {
                     let part = ready!(stream.poll(cx))?;
                     let answer = SharedAnswer::new(part.answer);
-                    cx.reserve(answer.bytes);
+                    let memory = Memory::Built(answer.bytes);
                     let response = response(cx, &self.read.query, answer);
                     if part.is_last {
+                        ready!(cx.declare(memory));
                         return respond(response);
                     }
                     cx.send(member::Response::Consul(response));
@@ -184,13 +180,13 @@ impl LocalRead {
         } else {
             let is_long = !matches!(query, Query::Key(_) | Query::Session(_) | Query::Node(_));
             if is_long {
-                ready!(cx.room(STREAM_PART_BYTES));
+                ready!(cx.declare(Memory::Unknown));
             }
             let read = ready!(cx.measure(|cx| cx.state().consul().read(query, limits))).result;
             let too_much = Ok(Err(synod_consul::Refusal::TooMuch(synod_consul::Limit::Keys)));
             let answer = SharedAnswer::new(read_state(cx, |_| read.unwrap_or(too_much))?);
             if is_long && answer.is_large {
-                ready!(cx.hold(answer.bytes));
+                ready!(cx.declare(Memory::Working(answer.bytes)));
             }
             wanted.is_news(cx.state().consul(), answer.index).then_some(answer)
         };

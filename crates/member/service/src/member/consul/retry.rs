@@ -1,7 +1,7 @@
 //! Requests to the replica that outlast an election.
 
 use crate::member::quotas::Quota;
-use crate::member::trial::{Bound, Demand, Grant, Trial};
+use crate::member::trial::{Bound, Demand, Trial};
 use crate::member::{Context, Rejection, Ticket, requests};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -78,12 +78,13 @@ impl Retry {
             Ok(Demand { keys, limits, may_grow: is_txn, holds_result: is_txn && !is_deletion })
         };
         let run = |cx: &mut Context<'_>| cx.state().consul().trial(command, author, limits);
-        let Grant { work, limits: bound, .. } = match ready!(self.trial.poll(cx, run, demand)) {
+        let grant = match ready!(self.trial.poll(cx, run, demand)) {
             Ok(grant) => grant,
             Err(refusal) => return Poll::Ready(Ok(Err(refusal))),
         };
+        ready!(cx.declare(grant.cost()));
 
-        let limits = Limits { records_max: bound.keys, bytes_max: bound.bytes, ..limits };
+        let limits = Limits { records_max: grant.limits.keys, bytes_max: grant.limits.bytes, ..limits };
         let submit = |cx: &mut Context<'_>| {
             let proposal =
                 Proposal { command: command.clone(), users_revision, author: author.clone(), limits };
@@ -91,15 +92,11 @@ impl Retry {
             if let Some(quota) = quota_of(command) {
                 request = cx.allot(quota, &cx.holder(), request);
             }
-            cx.submit_as(cx.id(), request, work)
+            cx.submit(request)
         };
         let result = ready!(self.attempts.poll(cx, &mut self.proposal, false, submit));
         if matches!(result, Ok(Err(Refusal::TooMuch(_)))) && self.trial.maybe_raise() {
             return self.propose(cx, command, author, users_revision);
-        }
-        if cx.task.held > 0 {
-            cx.reserve(cx.task.held);
-            cx.release();
         }
         self.trial = Trial::default();
         Poll::Ready(match result {

@@ -5,7 +5,7 @@
 //! and a client that is too slow loses its connection when others wait.
 
 use crate::member::reads::Reader;
-use crate::member::{Context, Rejection};
+use crate::member::{Context, Memory, Rejection};
 use std::task::{Poll, ready};
 use synod_consul::{Answer, ConsulView, Index, ListReader, Listing, Refusal};
 use synod_replica::model::ModelError;
@@ -44,7 +44,7 @@ impl ListStream {
     /// Reads the next part, when the client has taken the previous one.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Part, Rejection>> {
         ready!(cx.credit());
-        ready!(cx.hold((cx.config.consul.list_bytes_max / HELD_DIVISOR) as usize));
+        ready!(cx.declare(Memory::Working((cx.config.consul.list_bytes_max / HELD_DIVISOR) as usize)));
         let (progress, step) = ready!(self.reader.step(cx, |cx, progress| {
             progress.view.get_or_insert_with(|| cx.state().consul().view());
             let limits = cx.config.consul.part_limits();

@@ -1,6 +1,8 @@
 //! etcd's v3 API. [`synod_etcd::service`] has its semantics, and these calls execute them.
 
 mod administration;
+mod batch;
+mod batching;
 mod membership;
 mod metadata;
 mod operation;
@@ -10,6 +12,9 @@ mod recipes;
 mod streams;
 mod watch;
 
+pub use batch::{Batch, Reads, Results};
+pub(super) use batch::{BatchCall, Served};
+pub use batching::{Batches, Outcome, Waiting};
 pub use metadata::ETCD_STORE;
 
 use super::quotas::Quota;
@@ -107,6 +112,8 @@ pub struct Etcd {
     pub stats: Stats,
     /// Time since 1970 at which a client last received a whole snapshot.
     pub last_snapshot_sent: Option<Duration>,
+    /// The requests that a batch has ended in the current poll.
+    pub(super) served: Vec<Served>,
     find_keepers: FindKeepers,
     state: ServiceState,
     streams: BTreeMap<StreamId, TaskId>,
@@ -172,6 +179,7 @@ impl Etcd {
         Etcd {
             stats: Stats::default(),
             last_snapshot_sent: None,
+            served: Vec::new(),
             find_keepers,
             state: ServiceState::new(config.etcd.clone()),
             streams: BTreeMap::new(),
@@ -257,6 +265,7 @@ fn conclude(
     progress.map(|result| {
         let response = result.unwrap_or_else(Response::Refused);
         if let Response::Refused(refusal) = &response {
+            cx.release();
             on_refused(cx, refusal);
         }
         Ok(response.into())

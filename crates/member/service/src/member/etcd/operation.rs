@@ -1,4 +1,5 @@
 //! One operation of etcd's API, such as a put or a range, from its decoding to its response.
+//! Under load, the most common ones take the shorter way of a [batch](super::batch).
 //!
 //! Admission has checked the permission of the method. The operation checks those of its keys, and the space
 //! for its command, because a lock consists of several operations. [`synod_etcd::service`] explains why stale
@@ -11,13 +12,14 @@ use super::{
     LEASES, Request, Response, conclude, on_refused, passwords, policy_for_large, policy_of, with_service,
 };
 use crate::Query;
+use crate::member::kernel::cost::COUNTED_BYTES_MIN;
 use crate::member::logins::Hashing;
-use crate::member::sharing::work_of_bytes;
 use crate::member::space::Records;
 use crate::member::tickets::select;
 use crate::member::trial::{Bound, Demand, Grant, Trial};
 use crate::member::{
-    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Ticket, requests, standing,
+    self, Call, CatchUp, Check, Context, Cost, Effect, Memory, Needs, Policy, Rejection, Ticket, Work,
+    requests, standing,
 };
 use bytes::Bytes;
 use std::mem;
@@ -27,9 +29,9 @@ use synod_etcd::proto::etcdserverpb::auth_change::Change;
 use synod_etcd::proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use synod_etcd::service::{
     self, Body, Conversion, Decoded, Freshness, HostCall, LongRead, Prepared, Reservation,
-    Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, UsersQuery,
+    Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, StoreError, UsersQuery,
 };
-use synod_etcd::{Code, Command, Error, Limit, PastReads, Refusal, kv};
+use synod_etcd::{Code, Command, CommandLimits, Error, Limit, PastReads, Refusal, kv};
 use synod_protocols::Time;
 use synod_replica::model::VALUE_COST_MIN;
 use synod_replica::{ClientError, LeaseTime};
@@ -37,8 +39,6 @@ use synod_replica::{ClientError, LeaseTime};
 const TXN: &str = "/etcdserverpb.KV/Txn";
 /// Size above which decoding a transaction may take milliseconds, in bytes.
 const LONG_TXN_BYTES: usize = 64 << 10;
-/// Minimum size of a response that needs room, in bytes. The number of calls bounds smaller ones.
-const COUNTED_BYTES_MIN: usize = 256;
 
 pub(super) struct Operation {
     rpc: Rpc,
@@ -58,6 +58,8 @@ pub(super) struct Operation {
     /// Present if a transaction may read ranges at earlier revisions.
     past_reads: Option<Box<PastReads>>,
     trial: Trial,
+    /// True if it has waited for the memory of its result, and so accepts any size.
+    has_memory: bool,
     stage: Stage,
 }
 
@@ -106,8 +108,11 @@ impl Call for Operation {
             // Stale users could accept an old password, and all groups accept the first group's tokens.
             policy.needs = Needs::FirstGroup;
         }
+        let is_long = matches!(&self.stage, Stage::Decoding(message) if message.len() > LONG_TXN_BYTES);
+        let work = if is_long && self.rpc.route.name == TXN { Work::Long } else { Work::Short };
         let body = &self.body;
         Policy {
+            cost: work.into(),
             needs: if body.is_monitoring() { policy.needs.min(Needs::Process) } else { policy.needs },
             check: if body.is_read() { Check::Continuously } else { Check::Once },
             catch_up: self.catch_up(),
@@ -176,6 +181,7 @@ impl Operation {
             users: None,
             past_reads: None,
             trial: Trial::default(),
+            has_memory: false,
             stage: BEGINNING,
         }
     }
@@ -188,7 +194,7 @@ impl Operation {
                 Err(refusal) if self.is_proposed() && exceeds_entry(&refusal) && self.trial.maybe_raise() => {
                     BEGINNING
                 }
-                Ok(Response::Message(message, _)) if !self.reserve_room(cx, &message) => {
+                Ok(Response::Message(message, _)) if cx.declare(self.memory_of(&message)).is_pending() => {
                     Stage::AwaitingRoom(message.message_len())
                 }
                 result => return Poll::Ready(result),
@@ -222,9 +228,6 @@ impl Operation {
             self.stage = match &mut self.stage {
                 Stage::Decoding(message) => {
                     policy_for_large(self.rpc.route)?;
-                    if self.rpc.route.name == TXN && message.len() > LONG_TXN_BYTES {
-                        ready!(cx.long_step());
-                    }
                     let message = mem::take(message);
                     self.stage = self.decode(&cx.config.etcd, message);
                     if self.body.is_administrative(self.rpc.route.access) || self.body.deletes_range() {
@@ -321,12 +324,12 @@ impl Operation {
                     if is_last {
                         break message;
                     }
-                    cx.charge(work_of_bytes(message.message_len()));
                     cx.send(self.metadata.response(cx, message).into());
                     return Poll::Pending;
                 }
                 Stage::AwaitingRoom(bytes) => {
-                    ready!(cx.hold(*bytes));
+                    ready!(cx.declare(Memory::Working(*bytes)));
+                    self.has_memory = true;
                     BEGINNING
                 }
 
@@ -399,11 +402,11 @@ impl Operation {
     fn begin(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stage, Refusal>> {
         Poll::Ready(Ok(match &self.body {
             Body::Command(command) => {
-                let past_reads = match command {
-                    Command::Txn(txn) => ready!(begin_past_reads(cx, txn)),
-                    _ => None,
+                let (past_reads, memory) = match command {
+                    Command::Txn(txn) => begin_past_reads(cx, txn).unzip(),
+                    _ => (None, None),
                 };
-                let grant = ready!(try_command(cx, &mut self.trial, command, self.is_nested))?;
+                let grant = ready!(try_command(cx, &mut self.trial, command, memory, self.is_nested))?;
                 let stage = self.propose(cx, command, grant)?;
                 self.past_reads = past_reads;
                 if !self.restarts() && !self.trial.is_lowered() {
@@ -415,7 +418,7 @@ impl Operation {
             }
             Body::Grant(request) => {
                 let command = with_service(cx, |service| service.grant(*request))?;
-                let grant = ready!(try_command(cx, &mut self.trial, &command, self.is_nested))?;
+                let grant = ready!(try_command(cx, &mut self.trial, &command, None, self.is_nested))?;
                 self.propose(cx, &command, grant)?
             }
             Body::ChangeUsers(change) => match &**change {
@@ -467,22 +470,20 @@ impl Operation {
         if matches!(command, Command::LeaseGrant(_)) {
             request = cx.allot(&LEASES, &cx.holder(), request);
         }
-        Ok(Stage::Proposing(cx.submit_as(cx.id(), request, grant.work), None))
+        Ok(Stage::Proposing(cx.submit(request), None))
     }
 
-    /// Returns false for the result of a read if the client has too many unread responses.
-    fn reserve_room(&self, cx: &mut Context<'_>, message: &Message) -> bool {
-        if !self.is_unary_use_of_store() || message.is_change() && cx.task.held == 0 {
-            return true;
-        }
+    /// Returns the memory of a response. Only that of a short read can be dropped, and read again later.
+    fn memory_of(&self, message: &Message) -> Memory {
         let bytes = message.message_len();
-        if bytes >= COUNTED_BYTES_MIN {
-            if cx.task.held == 0 && !cx.has_room(bytes) {
-                return false;
-            }
-            cx.reserve(bytes);
+        let is_long = matches!(self.stage, Stage::ReadingParts(_) | Stage::ReadingPast(_));
+        if bytes < COUNTED_BYTES_MIN || !self.is_unary_use_of_store() {
+            Memory::None
+        } else if message.is_change() || is_long || self.has_memory {
+            Memory::Built(bytes)
+        } else {
+            Memory::Working(bytes)
         }
-        true
     }
 
     fn catch_up(&self) -> CatchUp {
@@ -500,37 +501,49 @@ impl Operation {
     }
 }
 
-/// Passes the trial of a command.
+/// Passes the trial of a command, and declares its cost. `memory` replaces what the trial has found.
 fn try_command(
     cx: &mut Context<'_>,
     trial: &mut Trial,
     command: &Command,
+    memory: Option<Memory>,
     is_nested: bool,
 ) -> Poll<Result<Grant, Refusal>> {
     let limits = cx.config.etcd.command_limits;
-    let is_txn = matches!(command, Command::Txn(_));
-    let demand = |result| {
-        let keys = match result {
-            Some(Ok(cost)) => cost,
-            Some(Err(Error::Refused(refusal))) => return Err(refusal),
-            None if is_txn => return Err(Refusal::TXN_PASSES_DELETED_KEYS),
-            // A deletion leaves a run of deleted keys, which later ones jump over. If the state cannot be
-            // read, the member finds that when it executes the command.
-            None | Some(Err(_)) => 0,
-        };
-        Ok(Demand {
-            keys,
-            limits: Bound { keys: limits.txn_cost_max, bytes: limits.result_bytes_max },
-            // Common transactions name too few values to read much.
-            may_grow: is_txn && keys >= 3 * VALUE_COST_MIN,
-            // A lock would keep that memory while it waits for its holder.
-            holds_result: is_txn && !is_nested,
-        })
-    };
+    let demand = |result| demand_of(command, result, limits, is_nested);
     let grant =
         ready!(trial.poll(cx, |cx| cx.state().store().trial(command, cx.login().name(), limits), demand));
+    if let Ok(cost) = grant.as_ref().map(|grant| grant.cost()) {
+        ready!(cx.declare(Cost { memory: memory.unwrap_or(cost.memory), ..cost }));
+    }
     trial.forget();
     Poll::Ready(grant)
+}
+
+/// Returns the needs of a command. `trial` is `None` if its trial has visited too many entries.
+pub(super) fn demand_of(
+    command: &Command,
+    trial: Option<Result<u64, StoreError>>,
+    limits: CommandLimits,
+    is_nested: bool,
+) -> Result<Demand, Refusal> {
+    let is_txn = matches!(command, Command::Txn(_));
+    let keys = match trial {
+        Some(Ok(cost)) => cost,
+        Some(Err(Error::Refused(refusal))) => return Err(refusal),
+        None if is_txn => return Err(Refusal::TXN_PASSES_DELETED_KEYS),
+        // A deletion leaves a run of deleted keys, which later ones jump over. If the state cannot be read,
+        // the member finds that when it executes the command.
+        None | Some(Err(_)) => 0,
+    };
+    Ok(Demand {
+        keys,
+        limits: Bound { keys: limits.txn_cost_max, bytes: limits.result_bytes_max },
+        // Common transactions name too few values to read much.
+        may_grow: is_txn && keys >= 3 * VALUE_COST_MIN,
+        // A lock would keep that memory while it waits for its holder.
+        holds_result: is_txn && !is_nested,
+    })
 }
 
 fn change_users(cx: &mut Context<'_>, change: &Change, users: Option<u64>) -> Result<Stage, Refusal> {

@@ -1,16 +1,16 @@
 //! Reads of the store that may be long, on the [reader threads](crate::member::reads).
 
 use super::{PART_BYTES, Response, with_service};
-use crate::member::Context;
 use crate::member::reads::Reader;
 use crate::member::trial::LONG_STEPS_MAX;
+use crate::member::{Context, Memory};
 use std::mem;
 use std::task::{Poll, ready};
 use synod_etcd::proto::etcdserverpb::{TxnRequest, TxnResponse};
 use synod_etcd::service::{
     self, LargeResponse, LongRead, Reading, Response as Message, StoreError, StreamId, WatchStream,
 };
-use synod_etcd::{Error, HistoryPart, LargeRevision, PastReads, Refusal, kv, message_len};
+use synod_etcd::{Error, HistoryPart, LargeRevision, PastReads, Refusal, kv};
 use synod_replica::map::MapError;
 
 const UNREADABLE: &str = "the state machine cannot be read";
@@ -55,7 +55,7 @@ impl PartRead {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Message, bool), Refusal>> {
         ready!(cx.credit());
         let sorted_bytes = cx.config.etcd.command_limits.result_bytes_max as usize;
-        ready!(cx.hold(if self.read.sorts_much() { sorted_bytes } else { PART_BYTES }));
+        ready!(cx.declare(Memory::Working(if self.read.sorts_much() { sorted_bytes } else { PART_BYTES })));
         loop {
             let (reading, result) = ready!(self.reader.step(cx, |cx, reading| {
                 with_service(cx, |service| self.read.prepare_part(service, reading))
@@ -82,7 +82,10 @@ impl TxnRead {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<TxnAnswer, Refusal>> {
         let limits = cx.config.etcd.command_limits;
         if let Some(txn) = &self.short {
-            self.past_reads = ready!(begin_past_reads(cx, txn));
+            if let Some((reads, memory)) = begin_past_reads(cx, txn) {
+                ready!(cx.declare(memory));
+                self.past_reads = Some(reads);
+            }
             let result = cx.if_short(|cx| cx.state().store().read_txn(txn, limits));
             self.short = None;
             if let Some(result) = result {
@@ -141,7 +144,7 @@ impl PastRead {
 impl HistoryRead {
     /// Reads one batch of the history for a stream. A read begins only if the client `has_room`.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId, has_room: bool) -> Poll<()> {
-        ready!(cx.hold(PART_BYTES));
+        ready!(cx.declare(Memory::Working(PART_BYTES)));
         let step = self.0.step(cx, |cx, ()| {
             let store = cx.replica.machine().store();
             let read = cx.services.etcd.state.begin_history(stream, store, has_room).ok_or(())?;
@@ -176,7 +179,7 @@ impl LargeRead {
     ) -> Poll<Result<(), Refusal>> {
         loop {
             ready!(cx.credit());
-            ready!(cx.hold(PART_BYTES));
+            ready!(cx.declare(Memory::Working(PART_BYTES)));
             let (large, result) = ready!(self.0.step(cx, |cx, large| {
                 let read = large.prepare_part(cx.state().store(), cx.config.etcd.part_entries)?;
                 Ok::<_, Refusal>(move |large: &mut Box<LargeRevision>| read(large))
@@ -186,14 +189,8 @@ impl LargeRead {
             let (response, is_last) = with_service(cx, |service| stream.on_part(service, large));
             cx.release();
             match response {
-                Some(LargeResponse::Fragments(parts)) => {
-                    cx.reserve(parts.iter().map(message_len).sum());
-                    cx.send(Response::Changes(parts).into());
-                }
-                Some(LargeResponse::Piece(piece)) => {
-                    cx.reserve(piece.message_len());
-                    cx.send(Response::from(piece).into());
-                }
+                Some(LargeResponse::Fragments(parts)) => cx.send(Response::Changes(parts).into()),
+                Some(LargeResponse::Piece(piece)) => cx.send(Response::from(piece).into()),
                 None => {}
             }
             if is_last {
@@ -203,14 +200,11 @@ impl LargeRead {
     }
 }
 
-/// Waits for the memory of a transaction's past reads, if it has any. Its other results wait for them, so
-/// they must not be built before.
-pub(super) fn begin_past_reads(cx: &mut Context<'_>, txn: &TxnRequest) -> Poll<Option<Box<PastReads>>> {
-    let reads = with_service(cx, |service| service.begin_past_reads(txn));
-    if reads.is_some() {
-        ready!(cx.hold(cx.config.etcd.command_limits.result_bytes_max as usize));
-    }
-    Poll::Ready(reads)
+/// Prepares the past reads of a transaction, and returns the memory that they need. Its other results wait
+/// for them, so they must not be built without it.
+pub(super) fn begin_past_reads(cx: &mut Context<'_>, txn: &TxnRequest) -> Option<(Box<PastReads>, Memory)> {
+    let reads = with_service(cx, |service| service.begin_past_reads(txn))?;
+    Some((reads, Memory::Working(cx.config.etcd.command_limits.result_bytes_max as usize)))
 }
 
 /// Runs a read on the member's thread. If the state cannot be read, that begins a quarantine.

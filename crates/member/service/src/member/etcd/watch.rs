@@ -4,7 +4,6 @@ use super::reads::{HistoryRead, LargeRead};
 use super::streams::Stream;
 use super::{Request, Response, close_stream, conclude, with_service};
 use crate::member::admission::audit_entry;
-use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, AuditResult, Call, Context, Message, Notice, Policy, Rejection, Ticket};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -132,7 +131,7 @@ impl Watchers {
 
     /// Makes steps until the stream waits, or has sent one batch of changes.
     fn send_responses(&mut self, cx: &mut Context<'_>) -> Result<(), Refusal> {
-        let has_room = cx.has_room(STREAM_PART_BYTES);
+        let has_room = cx.has_room();
         let mut batch = Vec::new();
         let mut bytes = 0;
         for _ in 0..STEPS_MAX {
@@ -184,8 +183,7 @@ impl Watchers {
     }
 
     fn continue_history(&mut self, cx: &mut Context<'_>) {
-        if self.history == History::Reading
-            && self.read.poll(cx, self.stream.id(), cx.has_room(STREAM_PART_BYTES)).is_ready()
+        if self.history == History::Reading && self.read.poll(cx, self.stream.id(), cx.has_room()).is_ready()
         {
             self.history = History::Found;
         }
@@ -195,7 +193,6 @@ impl Watchers {
 /// Sends the responses of watchers, if there are any.
 fn send_changes(cx: &mut Context<'_>, responses: Vec<WatchResponse>) {
     if !responses.is_empty() {
-        cx.reserve(responses.iter().map(message_len).sum());
         cx.send(Response::Changes(responses).into());
     }
 }

@@ -8,7 +8,8 @@ use super::route::SEQUENCER;
 use super::wait::{Halt, Handled, Wait, done};
 use super::{ApiError, Destination, ForwardError, HostCall, Request, Response};
 use crate::member::{
-    self, AuditResult, Call, CatchUp, Check, Effect, Needs, Policy, Rejection, Ticket, groups, standing,
+    self, AuditResult, Call, CatchUp, Check, Effect, Memory, Needs, Policy, Rejection, Ticket, groups,
+    standing,
 };
 use http::StatusCode;
 use std::mem;
@@ -109,9 +110,6 @@ impl Call for HttpCall {
             };
         };
 
-        if cx.task.held > 0 {
-            cx.reserve(cx.task.held);
-        }
         self.report(cx, &response);
         Poll::Ready(Ok(member::Response::Http(response)))
     }
@@ -225,7 +223,7 @@ impl HttpCall {
                     }
                     Ok(response) => {
                         if let Response::Encoded(encoded) = &response {
-                            member.reserve(encoded.body.len());
+                            ready!(member.declare(Memory::Built(encoded.body.len())));
                         }
                         return Poll::Ready(Ok(response));
                     }

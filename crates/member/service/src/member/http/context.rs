@@ -7,7 +7,7 @@ use super::{ApiError, HostCall, HostRoute, Request, Response};
 use crate::member::requests::{ToCoordinator, ToReplica};
 use crate::member::tickets::{Selector, select};
 use crate::member::transactions::{Clearance, ParticipantQuery};
-use crate::member::{self, Effect, EffectTicket};
+use crate::member::{self, Effect, EffectTicket, Memory};
 use bytes::Bytes;
 use http::StatusCode;
 use std::borrow::Cow;
@@ -195,15 +195,6 @@ impl Context<'_, '_> {
     }
 }
 
-/// Memory.
-impl Context<'_, '_> {
-    /// Waits for the memory of a response with this many bytes of keys and values. The call keeps it until
-    /// the front end has the response.
-    pub(super) fn hold_response(&mut self, bytes: usize) -> Poll<()> {
-        if bytes < COUNTED_BYTES_MIN { Poll::Ready(()) } else { self.hold(RESPONSE_COPIES * bytes) }
-    }
-}
-
 /// Work that begins at once, and has a result later.
 impl Context<'_, '_> {
     /// Waits for the replica's reply. That to a command comes when this member has applied it.
@@ -252,14 +243,13 @@ impl Context<'_, '_> {
                 if transaction.key.is_some() && cx.state().users().is_enabled() != had_logins {
                     return Poll::Ready(Err(Halt::Stale));
                 }
-                if let Some(trial) = &trial {
-                    let bytes = ready!(clearance.measure(cx, trial))?;
-                    if cx.hold_response(bytes.min(RESPONSE_BYTES_MAX)).is_pending() {
-                        return clearance.wait(cx).map_err(Halt::from);
-                    }
-                }
+                let bytes = match &trial {
+                    Some(trial) => ready!(clearance.measure(cx, trial))?,
+                    None => 0,
+                };
+                let memory = response_memory(bytes.min(RESPONSE_BYTES_MAX));
                 let is_read = |cx: &member::Context<'_>| transaction.is_snapshot(cx.state().registry());
-                ready!(clearance.take_turn(cx, transaction.cost(), is_read))?;
+                ready!(clearance.take_turn(cx, transaction.cost(), memory, is_read))?;
             }
             let response = running.get_or_insert_with(|| {
                 let mut transaction = transaction.take().expect("it begins once");
@@ -319,6 +309,11 @@ impl From<TrialError> for ApiError {
             }
         }
     }
+}
+
+/// Returns the memory of a response with this many bytes of keys and values.
+pub(super) fn response_memory(bytes: usize) -> Memory {
+    if bytes < COUNTED_BYTES_MIN { Memory::None } else { Memory::Working(RESPONSE_COPIES * bytes) }
 }
 
 pub(super) fn parse_sequencer(text: &str) -> Result<Sequencer, ApiError> {

@@ -1,4 +1,8 @@
 //! Results that a handler waits for.
+//!
+//! A handler waits like any other call: in a function that is polled, with `ready!` for each step. That
+//! function runs from its beginning in each poll. So whatever must happen only once, such as a request or a
+//! check of the state, belongs in the closure that [begins](begun) a step.
 
 use super::ApiError;
 use super::context::Context;
@@ -29,16 +33,28 @@ impl<E: Into<ApiError>> From<E> for Halt {
 }
 
 type PollFn<T> = dyn FnMut(&mut Context<'_, '_>) -> Poll<Result<T, Halt>>;
-type Continuation<T, U> = dyn FnOnce(&mut Context<'_, '_>, T) -> Handled<U>;
 
 /// A result that may arrive later. Unlike a future, it borrows the member only during each poll.
 #[must_use]
-pub(super) struct Wait<T>(Box<PollFn<T>>);
+pub(super) struct Wait<T> {
+    poll: Box<PollFn<T>>,
+    result: Option<T>,
+}
 
 /// Returns a result at once.
 pub(super) fn done<T: 'static>(result: T) -> Handled<T> {
-    let mut result = Some(result);
-    Ok(Wait::new(move |_| Poll::Ready(Ok(result.take().expect("a result is taken once")))))
+    Ok(Wait { result: Some(result), ..Wait::new(|_| unreachable!("a result is taken once")) })
+}
+
+/// Returns the step in `slot`, which it begins in the first call.
+pub(super) fn begun<T>(
+    slot: &mut Option<Wait<T>>,
+    begin: impl FnOnce() -> Handled<T>,
+) -> Result<&mut Wait<T>, Halt> {
+    match slot {
+        Some(wait) => Ok(wait),
+        None => Ok(slot.insert(begin()?)),
+    }
 }
 
 impl Wait<()> {
@@ -63,54 +79,34 @@ impl Wait<()> {
             cx.poll_again_after(pause)
         })
     }
-
-    /// Continues with a [read](Context::read) of the state.
-    pub(super) fn then_read<T: 'static>(
-        self,
-        read: impl Fn(&Context<'_, '_>) -> Result<T, Halt> + 'static,
-    ) -> Handled<T> {
-        self.then(|_, ()| Ok(Wait::new(move |cx| cx.read(&read))))
-    }
 }
 
 impl<T: 'static> Wait<T> {
     /// Creates a wait from a function that is called until it is ready. Calls may be spurious.
     pub(super) fn new(poll: impl FnMut(&mut Context<'_, '_>) -> Poll<Result<T, Halt>> + 'static) -> Self {
-        Wait(Box::new(poll))
+        Wait { poll: Box::new(poll), result: None }
     }
 
+    /// Waits for the result, and takes it.
     pub(super) fn poll(&mut self, cx: &mut Context<'_, '_>) -> Poll<Result<T, Halt>> {
-        (self.0)(cx)
+        self.result.take().map_or_else(|| (self.poll)(cx), |result| Poll::Ready(Ok(result)))
     }
 
-    /// Continues with the result, and waits for what `next` returns.
-    pub(super) fn then<U: 'static>(
-        self,
-        next: impl FnOnce(&mut Context<'_, '_>, T) -> Handled<U> + 'static,
-    ) -> Handled<U> {
-        Ok(self.chain(Box::new(next)))
+    /// Waits for the result, and keeps it for later polls.
+    pub(super) fn result(&mut self, cx: &mut Context<'_, '_>) -> Poll<Result<&mut T, Halt>> {
+        let result = ready!(self.poll(cx))?;
+        Poll::Ready(Ok(self.result.insert(result)))
     }
 
     /// Converts the result.
     pub(super) fn map<U: 'static>(
-        self,
+        mut self,
         convert: impl FnOnce(&mut Context<'_, '_>, T) -> Result<U, Halt> + 'static,
     ) -> Handled<U> {
-        self.then(|cx, result| done(convert(cx, result)?))
-    }
-
-    fn chain<U: 'static>(mut self, next: Box<Continuation<T, U>>) -> Wait<U> {
-        let mut next = Some(next);
-        let mut second = None;
-        Wait::new(move |cx| {
-            let second = match &mut second {
-                Some(second) => second,
-                None => {
-                    let result = ready!(self.poll(cx))?;
-                    second.insert(next.take().expect("an error ends the wait")(cx, result)?)
-                }
-            };
-            Wait::poll(second, cx)
-        })
+        let mut convert = Some(convert);
+        Ok(Wait::new(move |cx| {
+            let result = ready!(self.poll(cx))?;
+            Poll::Ready(convert.take().expect("a result is taken once")(cx, result))
+        }))
     }
 }

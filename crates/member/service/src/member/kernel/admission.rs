@@ -1,4 +1,4 @@
-//! The one check that every request passes: quarantine, joining, identity, permission and space.
+//! The one check that every request passes: quarantine, joining, identity, permission, cost and space.
 //!
 //! [`Guarded`] owns a call and never lends it, so a call is polled only while its [`Policy`] holds.
 //!
@@ -10,8 +10,8 @@
 
 use super::logins::{Identification, Refresh};
 use super::{
-    Audit, AuditResult, Call, CatchUp, Check, Context, Deleted, Needs, Notice, Output, Policy, Rejection,
-    Response, standing,
+    Audit, AuditResult, Call, CatchUp, Check, Context, Cost, Deleted, Needs, Notice, Output, Policy,
+    Rejection, Response, standing,
 };
 use std::mem;
 use std::task::{Poll, ready};
@@ -101,8 +101,10 @@ impl Guarded {
             let result = if cx.task.is_cancelled { None } else { Some(ready!(self.respond(cx))) };
             self.has_ended = true;
             cx.task.denial = Denial::Unconfirmed;
-            if let Some(Err(rejection)) = &result {
-                self.call.on_rejected(cx, rejection);
+            match &result {
+                Some(Ok(_)) => cx.count_last(),
+                Some(Err(rejection)) => self.call.on_rejected(cx, rejection),
+                None => {}
             }
             cx.kernel.logins.leave_queue(cx.task.id, cx.tasks);
             if let Some(admission) = &self.admission {
@@ -182,7 +184,7 @@ impl Admission {
         }
     }
 
-    /// Checks the permissions and the space for an identified client.
+    /// Checks the permissions of an identified client, waits for the cost, and checks the space.
     fn decide(&mut self, cx: &mut Context<'_>, call: &dyn Call) -> Poll<Result<Stage, Rejection>> {
         let Policy { route, check, catch_up, growth, .. } = self.policy;
         let permitted = match check {
@@ -201,6 +203,10 @@ impl Admission {
             return Poll::Ready(Ok(Stage::CatchingUp(Refresh::within_group())));
         }
 
+        if self.policy.cost != Cost::default() {
+            ready!(cx.declare(self.policy.cost));
+            self.policy.cost = Cost::default();
+        }
         cx.check_space(growth).map_err(Rejection::NoSpace)?;
         Poll::Ready(Ok(Stage::Admitted(cx.state().users().checked())))
     }

@@ -2,7 +2,7 @@
 //!
 //! A method that returns [`Poll::Pending`] has arranged for the task to be polled again.
 
-use super::sharing::{Account, CHECK_INTERVAL, Client, Proposal, Share, work_of_bytes};
+use super::sharing::{Account, Client, Proposal, Share};
 use super::tasks::{TaskState, Tasks, is_job};
 use super::tickets::{ToReplica, barrier};
 use super::{
@@ -156,33 +156,24 @@ impl Context<'_> {
     /// A client's command first waits for the window of proposals, where other kinds of requests overtake it.
     /// It fails with [`ClientError::Busy`] if that takes too long, and is dropped if the call ends.
     pub(crate) fn submit<T>(&mut self, request: impl Into<ToReplica<T>>) -> Ticket<T> {
-        self.submit_as(self.task.id, request.into(), Duration::ZERO)
-    }
-
-    /// Same as [`Context::submit`], for a command whose execution takes this much additional work. `receiver`
-    /// gets the reply, even if the command is dropped.
-    pub(crate) fn submit_as<T>(
-        &mut self,
-        receiver: TaskId,
-        request: ToReplica<T>,
-        work: Duration,
-    ) -> Ticket<T> {
+        let request = request.into();
         if request.request.command().is_some() && !is_job(self.task.id) {
-            return self.submit_in_turn(receiver, request, work);
+            let work = self.take_command_work();
+            return self.submit_in_turn(request, work);
         }
-        let id = self.tasks.ticket(Some(receiver));
+        let id = self.tasks.ticket(Some(self.task.id));
         self.out.requests.push((id, request.request));
         Ticket { id, selector: request.selector }
     }
 
-    /// Same as [`Context::submit_as`], but the command waits for the window even if this task is a job.
+    /// Submits a command whose execution takes this much additional work. It waits for the window even if
+    /// this task is a job.
     pub(crate) fn submit_in_turn<T>(
         &mut self,
-        receiver: TaskId,
         ToReplica { request, selector }: ToReplica<T>,
         work: Duration,
     ) -> Ticket<T> {
-        let ticket = self.tasks.ticket(Some(receiver));
+        let ticket = self.tasks.ticket(Some(self.task.id));
         let work = work + request.command().map_or(Duration::ZERO, Proposal::work_of);
         self.task.record.work += work;
         let expires = self.queue_deadline();
@@ -192,26 +183,21 @@ impl Context<'_> {
         Ticket { id: ticket, selector }
     }
 
-    /// Waits for a turn in the window of proposals, for a command that a job will submit in the same run.
-    /// Fails with [`ClientError::Busy`] at the time `expires`.
-    pub(crate) fn window_turn(
-        &mut self,
-        pending: &mut Option<Ticket>,
-        work: Duration,
-        expires: Time,
-    ) -> Poll<Result<(), ClientError>> {
-        let ticket = *pending.get_or_insert_with(|| {
-            let ticket = self.tasks.ticket(Some(self.task.id));
-            let turn = Proposal { ticket, request: None, work, submitted: self.now, expires };
-            self.task.has_window_turn =
-                self.tasks.window.offer(&self.task.account, self.task.id, turn).is_some();
-            Ticket { id: ticket, selector: |_| Some(()) }
-        });
-        if mem::take(&mut self.task.has_window_turn) {
-            self.tasks.close_ticket(ticket.id);
-            return Poll::Ready(Ok(()));
-        }
-        self.reply(ticket)
+    /// True if a command would be proposed at once.
+    pub(crate) fn has_room_in_window(&self) -> bool {
+        self.tasks.window.has_room()
+    }
+
+    /// Submits a request that ends a call's work, without waiting for the window or for a reply.
+    pub(crate) fn submit_last<T>(&mut self, request: ToReplica<T>) {
+        self.out.requests.push((self.tasks.ticket(None), request.request));
+    }
+
+    /// Drops this task's commands that still wait for the window. Returns true if there were any.
+    pub(crate) fn withdraw(&mut self) -> bool {
+        let has_waiting = self.tasks.window.expiry(self.task.id).is_some();
+        self.tasks.refuse_all(self.task.id);
+        has_waiting
     }
 
     /// Waits for the reply with this ticket.
@@ -327,11 +313,6 @@ impl Context<'_> {
         self.tasks.defer(self.task.id);
         Poll::Pending
     }
-
-    /// Waits for the permission to make one step that may take milliseconds. Such steps take turns.
-    pub(crate) fn long_step(&mut self) -> Poll<()> {
-        self.tasks.long_step(self.task)
-    }
 }
 
 /// The client of a call.
@@ -374,6 +355,7 @@ impl Context<'_> {
 
     /// Sends a response that is not the last.
     pub(crate) fn send(&mut self, response: Response) {
+        self.count_part(&response);
         self.task.unread += 1;
         self.out.outputs.push((self.task.id, Output::Part(response)));
     }
@@ -384,7 +366,7 @@ impl Context<'_> {
     }
 }
 
-/// The client's share of work and memory. The time of each poll is charged automatically.
+/// The client's account. Its work and memory are in [`cost`](super::cost).
 impl Context<'_> {
     pub(crate) fn client(&self) -> &Client {
         &self.task.account.client
@@ -402,11 +384,6 @@ impl Context<'_> {
         self.tasks.set_account(self.task, account);
     }
 
-    /// Charges the client for work that this poll causes elsewhere.
-    pub(crate) fn charge(&mut self, work: Duration) {
-        self.task.charged += work;
-    }
-
     /// Returns the time at which work that enters a queue now is dropped. It leaves a quarter of the client's
     /// remaining time, because an overloaded member would otherwise finish everything just too late.
     pub(crate) fn queue_deadline(&self) -> Time {
@@ -414,61 +391,5 @@ impl Context<'_> {
         let deadline = self.caller().deadline.filter(|deadline| *deadline > self.now);
         let left = deadline.map_or(self.config.request_timeout, |it| it.since(self.now));
         self.now + left / 4 * 3
-    }
-
-    /// True if the client has memory for a response of this size, in bytes.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.env.has_room(self.task.caller.connection, self.with_copies(bytes))
-    }
-
-    /// Waits until the client [has room](Context::has_room).
-    pub(crate) fn room(&mut self, bytes: usize) -> Poll<()> {
-        if self.has_room(bytes) {
-            self.tasks.room_waiters.leave(self.task.place.take());
-            return Poll::Ready(());
-        }
-        let bytes = self.with_copies(bytes);
-        self.tasks.room_waiters.wait(&mut self.task.place, self.task.id, &self.task.caller, bytes);
-        Poll::Pending
-    }
-
-    /// Counts the next response as unread while it is on its way to the front end, and charges for sending
-    /// it.
-    pub(crate) fn reserve(&mut self, bytes: usize) {
-        self.charge(work_of_bytes(bytes));
-        self.env.reserve(self.task.caller.connection, self.task.id, self.with_copies(bytes));
-    }
-
-    /// Waits until the call has at least this much working memory. It keeps that until its end or its
-    /// release.
-    pub(crate) fn hold(&mut self, bytes: usize) -> Poll<()> {
-        if bytes <= self.task.held {
-            return Poll::Ready(());
-        }
-        if self.task.held == 0 {
-            ready!(self.room(bytes));
-        } else if !self.has_room(bytes - self.task.held)
-            && *self.tasks.overdrawn.get_or_insert(self.task.id) != self.task.id
-        {
-            self.wake_at(self.now + CHECK_INTERVAL);
-            return Poll::Pending;
-        }
-        self.env.hold(self.task.caller.connection, self.task.id, self.with_copies(bytes));
-        self.task.held = bytes;
-        Poll::Ready(())
-    }
-
-    fn with_copies(&self, bytes: usize) -> usize {
-        bytes.saturating_mul(1 + self.task.caller.copies)
-    }
-
-    /// Gives up the call's working memory, or its wait for it.
-    pub(crate) fn release(&mut self) {
-        self.tasks.room_waiters.leave(self.task.place.take());
-        if mem::take(&mut self.task.held) > 0 {
-            self.tasks.overdrawn.take_if(|id| *id == self.task.id);
-            self.env.hold(self.task.caller.connection, self.task.id, 0);
-            self.tasks.room_waiters.check_soon();
-        }
     }
 }

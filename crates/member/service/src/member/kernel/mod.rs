@@ -5,10 +5,11 @@
 //! `admission.rs` can poll a call, so no request reaches the state without passing its checks.
 //!
 //! The kernel passes on the requests, responses, effects and state of the APIs without looking into them. It
-//! gets what it needs from them as a `Policy`, a `Demand`, a `Quota` or a setting.
+//! gets what it needs from them as a `Policy`, a `Cost`, a `Demand`, a `Quota` or a setting.
 
 pub(crate) mod admission;
 pub(crate) mod context;
+pub(crate) mod cost;
 pub(crate) mod deletions;
 pub(crate) mod limit;
 pub(crate) mod logins;
@@ -30,6 +31,7 @@ use super::{
     Output, Response, Services, TaskId,
 };
 use context::Context;
+use cost::Cost;
 use limit::Limit;
 use policy::{CatchUp, Check, Needs, Policy, Rejection};
 use std::task::Poll;

@@ -1,6 +1,6 @@
 //! The requirements that a request declares, and the reasons for which a member rejects it.
 
-use super::Limit;
+use super::{Cost, Limit};
 use synod_auth::{AuthError, Route};
 use synod_replica::disk_space::Growth;
 use synod_replica::{ClientError, Readiness};
@@ -18,6 +18,8 @@ pub struct Policy {
     pub catch_up: CatchUp,
     /// The space that it needs.
     pub growth: Growth,
+    /// The work and the memory of its first step.
+    pub cost: Cost,
     /// True if the audit log gets every result, and not only refused access.
     pub is_audited: bool,
     /// Subject for the audit log, without secrets. It may be empty.
@@ -33,6 +35,7 @@ impl Policy {
             check: Check::Continuously,
             catch_up: CatchUp::TryBeforeDenial,
             growth: Growth::None,
+            cost: Cost::default(),
             is_audited: route.access == synod_auth::Access::Admin,
             target: String::new(),
         }

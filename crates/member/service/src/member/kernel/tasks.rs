@@ -10,6 +10,7 @@ mod readers;
 mod waits;
 
 use super::admission::Denial;
+use super::cost::Granted;
 use super::reads::Fetches;
 use super::sharing::{self, Account, FairQueue, Place, Record, RoomWaiters, Share, Window};
 use super::{AuditResult, Caller, Completion, Environment, FIRST_TICKET, Job, Message, Outbox, TaskId};
@@ -124,9 +125,7 @@ pub(crate) struct TaskState {
     /// Estimated work that the current poll causes outside of the member.
     pub charged: Duration,
     pub place: Option<Place>,
-    /// Its working memory, in bytes.
-    pub held: usize,
-    pub has_window_turn: bool,
+    pub granted: Granted,
     /// Number of attempts of its current [trial](super::trial) that have reached their limit.
     pub failed_trials: u64,
     pub fetches: Fetches,
@@ -207,6 +206,10 @@ impl Tasks {
     pub(crate) fn begin_run(&mut self, now: Time) {
         self.run = Run { now, ..Run::default() };
         self.window.begin_run(now);
+        for completion in mem::take(&mut self.readers.ended) {
+            let work = self.readers.end(now, completion.id());
+            self.complete(completion, work);
+        }
     }
 
     pub(crate) fn insert_call(
@@ -251,8 +254,15 @@ impl Tasks {
     }
 
     pub(crate) fn on_completed(&mut self, completion: Completion) {
+        if self.readers.is_running(completion.id()) {
+            self.readers.ended.push(completion);
+        } else {
+            self.complete(completion, Duration::ZERO);
+        }
+    }
+
+    fn complete(&mut self, completion: Completion, work: Duration) {
         let ticket = completion.id();
-        let work = self.readers.end(self.run.now, ticket);
         if let Some(id) = self.tickets.remove(&ticket) {
             self.deliver(id, Priority::Resumed, |task| {
                 task.record.work += work;
@@ -430,7 +440,7 @@ impl Tasks {
         self.tickets.remove(&ticket);
     }
 
-    pub(crate) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
+    pub(super) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
         task.long_step.poll(&mut self.long_steps, &task.account, task.id, self.run.now)
     }
 
@@ -532,6 +542,7 @@ pub(crate) fn is_job(id: TaskId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::{ConnectionId, EffectTicket};
 
     #[test]
     fn long_steps_pause_after_one_has_kept_a_job_busy() {
@@ -547,6 +558,25 @@ mod tests {
         assert!(tasks.next_turn().is_none());
         tasks.begin_run(Time::ZERO + work * 5 / 2);
         assert!(tasks.next_turn().is_some());
+    }
+
+    #[test]
+    fn a_read_pays_for_its_whole_step_even_if_the_member_has_not_run_meanwhile() {
+        let mut tasks = Tasks::default();
+        let [slow, other] = [1, 2].map(|id| TaskState {
+            account: Account { connection: ConnectionId(id), ..Account::default() },
+            ..TaskState::default()
+        });
+        for (task, end_ms) in [(&slow, 50), (&other, 51)] {
+            let ticket = tasks.ticket(None);
+            tasks.on_read_begun(task, ticket);
+            tasks.on_completed(EffectTicket::new(ticket).complete(()));
+            tasks.begin_run(Time::from_millis(end_ms));
+        }
+
+        tasks.readers.waiting.push(&slow.account, TaskId(1));
+        tasks.readers.waiting.push(&other.account, TaskId(2));
+        assert_eq!(tasks.readers.waiting.pop().map(|(_, id)| id), Some(TaskId(2)));
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! limits.
 
 use super::Context;
+use super::cost::{Cost, Memory, Work};
 use super::sharing::work_of_keys;
 use std::mem;
 use std::task::{Poll, ready};
@@ -58,6 +59,8 @@ pub(crate) struct Demand {
 pub(crate) struct Grant {
     /// The work that its client pays for.
     pub work: Duration,
+    /// Memory for its result, in bytes.
+    pub result_bytes: usize,
     /// The limits for its entry.
     pub limits: Bound,
     /// Size of the pairs that the trial has read, in bytes.
@@ -91,7 +94,7 @@ pub(crate) struct Measured<T> {
 }
 
 impl Trial {
-    /// Runs the trial unless it has ended, and waits for the memory of the command's result.
+    /// Runs the trial unless it has ended. The call then declares the [cost](Grant::cost).
     ///
     /// `run` [must only read](synod_replica::model::SharedMap::measure). `demand` gets its result, or `None`
     /// if it has visited too many entries, and may refuse the command.
@@ -110,7 +113,8 @@ impl Trial {
         };
 
         let full = demand.limits;
-        let mut grant = Grant { work: reads + work_of_keys(demand.keys), limits: full, read_bytes };
+        let mut grant =
+            Grant { work: reads + work_of_keys(demand.keys), result_bytes: 0, limits: full, read_bytes };
         if self.limits == Limits::Raised {
             grant.work = grant.work.max(full.work());
         } else if demand.may_grow {
@@ -118,7 +122,7 @@ impl Trial {
             self.limits = if grant.limits == full { Limits::Configured } else { Limits::Lowered };
         }
         if demand.holds_result {
-            ready!(cx.hold(full.result_bytes(grant.work)));
+            grant.result_bytes = full.result_bytes(grant.work);
         }
         Poll::Ready(Ok(grant))
     }
@@ -140,6 +144,12 @@ impl Trial {
     /// Makes the next poll run the trial again, on the state of that time.
     pub(crate) fn forget(&mut self) {
         self.found = None;
+    }
+}
+
+impl Grant {
+    pub(crate) fn cost(self) -> Cost {
+        Cost { memory: Memory::Working(self.result_bytes), work: Work::Command(self.work) }
     }
 }
 
@@ -172,6 +182,13 @@ impl Context<'_> {
         self.state().map().clone().if_short(|| read(self))
     }
 
+    /// Runs a trial if it is [short](Context::if_short).
+    pub(crate) fn measure_at_once<T>(&self, trial: impl FnOnce(&Self) -> T) -> Option<Measured<T>> {
+        let map = self.state().map();
+        let (result, reads) = map.without_waiting(|| map.measure(Reads::SHORT, || trial(self))).ok()??;
+        Some(Measured { result: Some(result), work: work_of_keys(reads.cost()), bytes: reads.bytes as usize })
+    }
+
     /// Runs a trial without a command. It [must only read](synod_replica::model::SharedMap::measure).
     pub(crate) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Context<'_>) -> T) -> Poll<Measured<T>> {
         let long = Reads { entries: self.long_trial_entries(), bytes: u64::MAX };
@@ -180,7 +197,7 @@ impl Context<'_> {
             let step = self.task.failed_trials;
             if step > 0 {
                 ready!(self.fetched());
-                ready!(self.long_step());
+                ready!(self.tasks.long_step(self.task));
             }
             let max = if step == 0 { Reads::SHORT } else { long };
             let ended = ready!(self.without_waiting(|cx| map.measure(max, || trial(cx))));

@@ -6,7 +6,7 @@
 
 use crate::member::sharing::{Account, Client, work_of_keys};
 use crate::member::trial::{self, Demand};
-use crate::member::{Context, Job, Ticket};
+use crate::member::{Context, Cost, Job, Memory, Work};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::transactions::{Input, Trial, TrialError, TrialRequest};
@@ -23,7 +23,8 @@ pub(in crate::member) struct Clearance {
     trial: trial::Trial,
     /// The work that the trial has found.
     work: Duration,
-    turn: Option<Ticket>,
+    /// True if it waits for a long step instead of the window. It is decided once.
+    is_long_read: Option<bool>,
 }
 
 pub(super) struct TrialJob {
@@ -33,7 +34,7 @@ pub(super) struct TrialJob {
 
 impl Clearance {
     pub(in crate::member) fn new(expires: Time) -> Clearance {
-        Clearance { expires, trial: trial::Trial::default(), work: Duration::ZERO, turn: None }
+        Clearance { expires, trial: trial::Trial::default(), work: Duration::ZERO, is_long_read: None }
     }
 
     /// Runs the trial, unless it has ended. Returns the size of what it has read, in bytes.
@@ -50,23 +51,23 @@ impl Clearance {
         Poll::Ready(Ok(grant.read_bytes))
     }
 
-    /// Waits for the turn of work with this minimum cost, and charges it. `is_read` is asked only about much
+    /// Waits for the memory and the turn of work with this minimum cost. `is_read` is asked only about much
     /// work.
     pub(in crate::member) fn take_turn(
         &mut self,
         cx: &mut Context<'_>,
         cost: u64,
+        memory: Memory,
         is_read: impl FnOnce(&Context<'_>) -> bool,
     ) -> Poll<Result<(), TrialError>> {
         let work = self.work + work_of_keys(cost.max(1));
-        if self.turn.is_some() || work < LONG_READ_MIN || !is_read(cx) {
-            return cx.window_turn(&mut self.turn, work, self.expires).map_err(|_| TrialError::Busy);
-        }
-        if cx.long_step().is_pending() { self.wait(cx) } else { Poll::Ready(Ok(())) }
+        let is_long_read = *self.is_long_read.get_or_insert_with(|| work >= LONG_READ_MIN && is_read(cx));
+        let work = if is_long_read { Work::Long } else { Work::Delegated { work, expires: self.expires } };
+        if cx.declare(Cost { memory, work }).is_pending() { self.wait(cx) } else { Poll::Ready(Ok(())) }
     }
 
     /// Waits for another event, but fails when the work expires.
-    pub(in crate::member) fn wait<T>(&self, cx: &mut Context<'_>) -> Poll<Result<T, TrialError>> {
+    fn wait<T>(&self, cx: &mut Context<'_>) -> Poll<Result<T, TrialError>> {
         cx.until(self.expires).map(|()| Err(TrialError::Busy))
     }
 
@@ -78,7 +79,7 @@ impl Clearance {
         trial: &Trial,
     ) -> Poll<Result<(), TrialError>> {
         ready!(self.measure(cx, trial))?;
-        trial.cost().map_or(Poll::Ready(Ok(())), |cost| self.take_turn(cx, cost, |_| false))
+        trial.cost().map_or(Poll::Ready(Ok(())), |cost| self.take_turn(cx, cost, Memory::None, |_| false))
     }
 }
 

@@ -267,7 +267,7 @@ fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ent
     let request = requests::transaction_entry(command);
     let work = work_of_keys(proposal.cost);
     if !has_had_turn && proposal.may_wait() && proposal.cost >= COSTLY_MIN {
-        return cx.submit_in_turn(cx.id(), request, work);
+        return cx.submit_in_turn(request, work);
     }
     let ticket = cx.submit(request);
     // The entries of two-phase commit count too, so that their backlog waits in the window and not in the

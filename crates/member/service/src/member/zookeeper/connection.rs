@@ -1,19 +1,28 @@
-//! The call of one connection: flow control in both directions.
+//! The call of one connection: its requests to the replica, and flow control in both directions.
 
 use super::logins::{Logins, ROUTE};
-use super::{LARGE_BYTES, Mailbox, Response, Violation, execute, frame_weight};
+use super::{Response, SESSIONS, TIMED_NODES, Violation, frame_weight};
 use crate::member::reads::Reader;
-use crate::member::sharing::STREAM_PART_BYTES;
-use crate::member::{self, Call, Check, Context, Message, Notice, Policy, Rejection, deletions};
+use crate::member::sharing::work_of_keys;
+use crate::member::space::Records;
+use crate::member::{
+    self, Call, Check, Context, Memory, Message, Notice, Policy, Rejection, SpaceLimit, Ticket, deletions,
+    requests,
+};
 use bytes::Bytes;
 use core::net::{Ipv4Addr, SocketAddr};
 use std::collections::VecDeque;
 use std::mem;
 use std::task::{Poll, ready};
+use synod_replica::ClientError;
 use synod_replica::model::ModelError;
-use synod_zookeeper::Limit;
-use synod_zookeeper::service::ListPart;
-use synod_zookeeper::service::{Client, ConnectionId, Output, Progress};
+use synod_zookeeper::protocol::SessionId;
+use synod_zookeeper::service::{
+    self, Client, Conditions, ConnectionId, ListPart, Output, Progress, ReplicaRequest, Reply, Service,
+    is_ordinary, on_late_reply,
+};
+use synod_zookeeper::space::{self, Limited};
+use synod_zookeeper::{Limit, Tree};
 
 const UNREADABLE: &str = "ZooKeeper's nodes cannot be read";
 
@@ -24,9 +33,12 @@ const PUSHED_BYTES_MAX: usize = 256 << 10;
 #[derive(Default)]
 pub(super) struct Connection {
     subject: Option<String>,
-    /// `None` until the connection is admitted.
-    id: Option<ConnectionId>,
+    /// True from its admission until the service forgets it.
+    is_open: bool,
     logins: Logins,
+    /// The command or the barrier in flight.
+    request: Option<Ticket<Reply>>,
+    renewal: Option<Ticket<Reply>>,
     list: Reader<(), Result<ListPart, ModelError>>,
     /// The client that the service knows.
     client: member::Client,
@@ -39,14 +51,19 @@ pub(super) struct Connection {
     has_input_ended: bool,
     /// The outputs that the client has not taken, oldest first.
     unread: VecDeque<Unread>,
-    unread_bytes: usize,
     pushed_bytes: usize,
 }
 
 struct Unread {
     bytes: usize,
-    /// True for the output of a turn, and false for that of a step.
+    /// True for events and the results of writes.
     is_pushed: bool,
+}
+
+/// The reason why a connection ends.
+enum End {
+    Closed(&'static str),
+    Rejected(Rejection),
 }
 
 impl Call for Connection {
@@ -56,43 +73,52 @@ impl Call for Connection {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
-        let id = *self.id.get_or_insert_with(|| open(cx, self.subject.take()));
-        self.take_messages(cx, id);
-        self.pass_inputs(cx, id);
-        let mut end = self.send_outputs(cx, id, true);
-        if end.is_pending() {
-            if self.client != *cx.client() {
-                self.client = cx.client().clone();
-                cx.services.zookeeper.service.set_client(id, &self.client.to_string());
-                let holder = cx.holder();
-                cx.services.zookeeper.mailboxes.get_mut(&id).expect("it outlives its call").holder = holder;
-            }
-            self.step(cx, id)?;
-            end = self.send_outputs(cx, id, false);
+        if !mem::replace(&mut self.is_open, true) {
+            open(cx, self.subject.take());
         }
-        cx.services.zookeeper.answered = cx.services.zookeeper.service.take_answered(id);
-        end.map(|why| Ok(member::Response::ZooKeeper(Response::Closed(why))))
+        let result = self.step(cx);
+        cx.services.zookeeper.answered = connection(cx).take_answered();
+        match result {
+            Ok(()) => {
+                let deadline = with_service(cx, Service::deadline);
+                cx.wake_at(deadline);
+                Poll::Pending
+            }
+            Err(End::Closed(why)) => {
+                warn(cx, why);
+                Poll::Ready(Ok(member::Response::ZooKeeper(Response::Closed(why))))
+            }
+            Err(End::Rejected(rejection)) => Poll::Ready(Err(rejection)),
+        }
     }
 
     /// The protocol has no message for a rejection. The client tries its next server.
     fn on_rejected(&mut self, cx: &mut Context<'_>, rejection: &Rejection) {
         if *rejection != Rejection::Stopped {
             cx.notify(Notice::RepeatedWarning(format!("closed a ZooKeeper connection: {rejection}")));
+            if self.is_open {
+                connection(cx).close("this member cannot serve the connection");
+            }
         }
     }
 
     fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(id) = self.id else { return Poll::Ready(()) };
-        // The front end may have reported why it has left.
-        self.take_messages(cx, id);
-
-        let zookeeper = &mut cx.services.zookeeper;
-        match zookeeper.mailboxes.get_mut(&id) {
-            Some(mailbox) if !mailbox.is_closed => mailbox.task = None,
-            _ => _ = zookeeper.mailboxes.remove(&id),
+        if mem::take(&mut self.is_open) {
+            // The front end may have reported why it has left.
+            if let Some(why) = self.take_messages(cx) {
+                warn(cx, why);
+            }
+            let has_handshake = !cx.withdraw() && !connection(cx).has_session();
+            self.request.take_if(|_| !has_handshake);
+            let last = with_service(cx, Service::remove);
+            last.into_iter().for_each(|last| cx.submit_last(requests::zookeeper_service(last)));
         }
-        zookeeper.service.on_closed(id);
-        cx.tasks.wake(zookeeper.job);
+
+        // Only the reply to a handshake tells which session to end.
+        if let Some(handshake) = self.request.filter(|_| !cx.conditions.is_stopping) {
+            let last = on_late_reply(&ready!(cx.reply(handshake)).unwrap_or_else(Reply::Failed));
+            last.into_iter().for_each(|last| cx.submit_last(requests::zookeeper_service(last)));
+        }
         Poll::Ready(())
     }
 }
@@ -102,7 +128,25 @@ impl Connection {
         Connection { subject, ..Connection::default() }
     }
 
-    fn take_messages(&mut self, cx: &mut Context<'_>, id: ConnectionId) {
+    fn step(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+        self.take_messages(cx);
+        self.pass_inputs(cx);
+        self.pass_replies(cx)?;
+        if self.client != *cx.client() {
+            self.client = cx.client().clone();
+            cx.services.zookeeper.service.set_client(ConnectionId(cx.task.id.0), &self.client.to_string());
+        }
+
+        let mut outputs = Vec::new();
+        with_service(cx, |service, id, tree, conditions| service.deliver(id, tree, conditions, &mut outputs))
+            .map_err(|error| End::Rejected(cx.on_state_error(UNREADABLE, error)))?;
+        self.execute(cx, outputs, true)?;
+        self.serve(cx)
+    }
+
+    /// Returns the reason if the front end closes the connection.
+    fn take_messages(&mut self, cx: &mut Context<'_>) -> Option<&'static str> {
+        let mut reason = None;
         while let Some(message) = cx.next_message() {
             match message {
                 Message::Frames(frames) => {
@@ -110,190 +154,255 @@ impl Connection {
                     self.received += weight;
                     self.backlog_weight += weight;
                     self.backlog.extend(frames);
-                    cx.services.zookeeper.service.on_heard(id);
+                    connection(cx).on_heard();
                 }
                 Message::End => self.has_input_ended = true,
-                Message::ZooKeeper(violation) => on_violation(cx, id, violation),
+                Message::ZooKeeper(violation) => reason = Some(on_violation(cx, violation)),
+                Message::EtcdReads(_) => {}
             }
         }
+        reason
     }
 
     /// Tells the service what the client has read and sent.
-    fn pass_inputs(&mut self, cx: &mut Context<'_>, id: ConnectionId) {
+    fn pass_inputs(&mut self, cx: &mut Context<'_>) {
+        let id = ConnectionId(cx.task.id.0);
         let service = &mut cx.services.zookeeper.service;
         for Unread { bytes, is_pushed } in self.unread.drain(..self.unread.len() - cx.task.unread) {
-            self.unread_bytes -= bytes;
             self.pushed_bytes -= if is_pushed { bytes } else { 0 };
-            service.on_sent(id, bytes);
+            service.connection(id).on_sent(bytes);
         }
 
-        while service.wants_frames(id)
+        while service.connection(id).wants_frames()
             && let Some(frame) = self.backlog.pop_front()
         {
             self.backlog_weight -= frame_weight(&frame);
             service.on_frame(cx.now, id, frame);
         }
         if self.backlog.is_empty() && mem::take(&mut self.has_input_ended) {
-            service.on_input_ended(id);
+            service.connection(id).on_input_ended();
         }
     }
 
+    /// Tells the service the outcomes of its requests, and of the check of its logins.
+    fn pass_replies(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+        if let Some(reply) = take_reply(cx, &mut self.request) {
+            cx.services.zookeeper.service.on_reply(ConnectionId(cx.task.id.0), reply);
+        }
+        if let Some(reply) = take_reply(cx, &mut self.renewal) {
+            connection(cx).on_renewed(&reply);
+        }
+
+        if self.logins.is_verifying()
+            && let Poll::Ready(verified) = self.logins.poll(cx)
+        {
+            let Ok(access) = verified else {
+                let why = "too many logins are waiting";
+                cx.notify(Notice::Limit { name: member::Limit::Overload.name(), message: why.to_owned() });
+                connection(cx).close(why);
+                return Err(End::Closed(why));
+            };
+            let users = cx.state().users().checked();
+            connection(cx).on_verified(access, users);
+        }
+        Ok(())
+    }
+
     /// Runs some requests, and arranges for the next step.
-    fn step(&mut self, cx: &mut Context<'_>, id: ConnectionId) -> Result<(), Rejection> {
-        if self.read_list_part(cx, id)?.is_pending() {
+    fn serve(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+        if self.read_list_part(cx).map_err(End::Rejected)?.is_pending() {
             return Ok(());
         }
 
-        let has_room = cx.has_room(STREAM_PART_BYTES);
+        let has_room = cx.has_room();
         let mut outputs = Vec::new();
-        let deadline = cx.services.zookeeper.service.deadline();
         let progress = cx.without_waiting(|cx| {
-            let tree = &cx.replica.machine().models().zookeeper;
-            cx.services.zookeeper.service.serve(cx.now, tree, id, has_room, &mut outputs)
+            with_service(cx, |service, id, tree, it| service.serve(id, tree, it, has_room, &mut outputs))
         });
-        if cx.services.zookeeper.service.deadline() < deadline {
-            cx.tasks.wake(cx.services.zookeeper.job);
-        }
         if !outputs.is_empty() {
             cx.task.fetches.reset();
         }
-        outputs.into_iter().for_each(|output| execute(cx, output));
+        let progress = progress.map_err(|error| End::Rejected(cx.on_state_error(UNREADABLE, error)))?;
+        self.execute(cx, outputs, false)?;
         let Poll::Ready(progress) = progress else { return Ok(()) };
 
-        let is_reading = cx.services.zookeeper.service.long_read_bytes(id).is_some();
-        if !is_reading && (cx.task.held > 0 || !matches!(progress, Ok(Progress::NeedsRoom))) {
-            // Ends a long read or an earlier wait, which lets the next call look for room.
-            cx.release();
-        }
-        let can_continue = match progress {
-            Ok(Progress::Idle) => !self.backlog.is_empty() && cx.services.zookeeper.service.wants_frames(id),
-            Ok(Progress::Runnable) => true,
-            Ok(Progress::NeedsRoom) => cx.room(STREAM_PART_BYTES).is_ready(),
-            Err(error) => return Err(cx.on_state_error(UNREADABLE, error)),
+        let memory = match (connection(cx).long_read_bytes(), progress) {
+            (Some(bytes), _) => Memory::Working(bytes),
+            (None, Progress::NeedsRoom) => Memory::Unknown,
+            (None, _) => Memory::None,
         };
-        if can_continue {
+        let has_work =
+            progress != Progress::Idle || !self.backlog.is_empty() && connection(cx).wants_frames();
+        if cx.declare(memory).is_ready() && has_work {
             cx.tasks.defer(cx.task.id);
         }
         Ok(())
     }
 
     /// Reads the next part of a long list of children, if the connection has one.
-    fn read_list_part(&mut self, cx: &mut Context<'_>, id: ConnectionId) -> Poll<Result<(), Rejection>> {
-        let Some(bytes) = cx.services.zookeeper.service.long_read_bytes(id) else {
-            return Poll::Ready(Ok(()));
-        };
+    fn read_list_part(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
+        let Some(bytes) = connection(cx).long_read_bytes() else { return Poll::Ready(Ok(())) };
         ready!(cx.fetched());
-        ready!(cx.hold(bytes));
+        if !self.list.is_running() {
+            ready!(cx.declare(Memory::Working(bytes)));
+        }
         let ((), part) = ready!(self.list.read(cx, |cx| {
-            let read = cx.services.zookeeper.service.list_part(id, &cx.replica.machine().models().zookeeper);
+            let read = with_service(cx, |service, id, tree, _| service.connection(id).list_part(tree));
             let read = read.expect("the connection has a long list");
             move |(): &mut ()| read()
         }));
         let part = part.map_err(|error| cx.on_view_error(UNREADABLE, error))?;
-        cx.services.zookeeper.service.on_list_part(id, part);
+        connection(cx).on_list_part(part);
         Poll::Ready(Ok(()))
     }
 
-    /// Executes the service's outputs in order. Returns the reason when the connection ends.
-    fn send_outputs(
-        &mut self,
-        cx: &mut Context<'_>,
-        id: ConnectionId,
-        is_pushed: bool,
-    ) -> Poll<&'static str> {
-        loop {
-            if self.logins.is_verifying() {
-                let Ok(access) = ready!(self.logins.poll(cx)) else {
-                    let why = "too many logins are waiting";
-                    cx.notify(Notice::Limit {
-                        name: member::Limit::Overload.name(),
-                        message: why.to_owned(),
-                    });
-                    cx.services.zookeeper.service.close(id, why);
-                    return Poll::Ready(why);
-                };
-                let users = cx.state().users().checked();
-                cx.services.zookeeper.service.on_verified(id, access, users);
-                cx.tasks.wake(cx.services.zookeeper.job);
-            }
-
-            let mailbox = cx.services.zookeeper.mailboxes.get_mut(&id).expect("it outlives its call");
-            match mailbox.outputs.pop_front() {
-                Some(Output::Send { bytes, .. }) => {
-                    if let Err(limit) = self.send(cx, id, bytes, is_pushed) {
-                        cx.services.zookeeper.service.close_at(id, limit);
-                        return Poll::Ready(limit.reason());
+    fn execute(&mut self, cx: &mut Context<'_>, outputs: Vec<Output>, is_pushed: bool) -> Result<(), End> {
+        for output in outputs {
+            match output {
+                Output::Send(bytes) => self.send(cx, bytes, is_pushed)?,
+                Output::Submit(renewal @ ReplicaRequest::Renew(_)) => self.renewal = submit(cx, renewal),
+                Output::Submit(request) => {
+                    self.request = submit(cx, request);
+                    if self.request.is_none() {
+                        let id = ConnectionId(cx.task.id.0);
+                        cx.services.zookeeper.service.on_reply(id, Reply::Failed(ClientError::DiskFull));
+                        cx.tasks.wake(cx.task.id);
                     }
                 }
-                Some(Output::Verify { login, .. }) => self.logins.verify(cx, id, login),
-                Some(Output::Deleted { paths, arrived, .. }) => {
+                Output::Verify(login) => {
+                    self.logins.verify(cx, login);
+                    cx.tasks.wake(cx.task.id);
+                }
+                Output::Deleted { paths, arrived } => {
                     let keys = &Vec::from_iter(paths.iter().map(String::as_bytes));
                     let part = deletions::Part { route: "ZooKeeper delete", keyspace: None, keys, arrived };
                     deletions::add(cx, self.logins.user(), part);
                 }
-                Some(Output::Close { why, .. }) => return Poll::Ready(why),
-                Some(other) => unreachable!("the job executes it: {other:?}"),
-                None => return Poll::Pending,
+                Output::Refused(limit) => report(cx, limit),
+                Output::Close(why) => return Err(End::Closed(why)),
             }
         }
+        Ok(())
     }
 
-    fn send(
-        &mut self,
-        cx: &mut Context<'_>,
-        id: ConnectionId,
-        bytes: Bytes,
-        is_pushed: bool,
-    ) -> Result<(), Limit> {
+    fn send(&mut self, cx: &mut Context<'_>, bytes: Bytes, is_pushed: bool) -> Result<(), End> {
         if is_pushed {
-            if self.pushed_bytes >= PUSHED_BYTES_MAX && !cx.has_room(STREAM_PART_BYTES) {
-                return Err(Limit::Events);
+            if self.pushed_bytes >= PUSHED_BYTES_MAX && !cx.has_room() {
+                return Err(End::Closed(close_at(cx, Limit::Events)));
             }
             self.pushed_bytes += bytes.len();
         }
-        if self.unread_bytes + bytes.len() >= LARGE_BYTES {
-            cx.reserve(bytes.len());
-        }
-        self.unread_bytes += bytes.len();
         self.unread.push_back(Unread { bytes: bytes.len(), is_pushed });
 
-        let service = &cx.services.zookeeper.service;
+        let connection = connection(cx);
         let frames = Response::Frames {
             bytes,
-            held: self.backlog_weight + service.queued_bytes(id),
+            held: self.backlog_weight + connection.queued_bytes(),
             received: mem::take(&mut self.received),
-            is_admitted: service.is_admitted(id),
+            is_admitted: connection.is_admitted(),
         };
         cx.send(member::Response::ZooKeeper(frames));
         Ok(())
     }
 }
 
-fn open(cx: &mut Context<'_>, certificate: Option<String>) -> ConnectionId {
-    let address = cx.caller().address.unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0));
-    let password = ((u128::from(cx.env.random()) << 64) | u128::from(cx.env.random())).to_le_bytes();
-
-    let holder = cx.holder();
-    let zookeeper = &mut cx.services.zookeeper;
-    let id = zookeeper.service.open(cx.now, Client { address, certificate, password });
-    let mailbox = Mailbox {
-        task: Some(cx.task.id),
-        address: address.ip(),
-        holder,
-        outputs: VecDeque::new(),
-        is_closed: false,
-    };
-    zookeeper.mailboxes.insert(id, mailbox);
-    cx.tasks.wake(zookeeper.job);
-    id
+/// Returns the state of this call's connection.
+pub(super) fn connection<'a>(cx: &'a mut Context<'_>) -> &'a mut service::Connection {
+    cx.services.zookeeper.service.connection(ConnectionId(cx.task.id.0))
 }
 
-fn on_violation(cx: &mut Context<'_>, id: ConnectionId, violation: Violation) {
-    let service = &mut cx.services.zookeeper.service;
-    match violation {
-        Violation::LongFrame if service.is_admitted(id) => service.close_at(id, Limit::RequestSize),
-        Violation::LongFrame => service.close(id, "the client has sent a long frame, or another protocol"),
-        Violation::Stalled => service.close(id, "the client has not read a reply within response-timeout"),
+/// Lends the member to the service, for a step of this call's connection.
+fn with_service<T>(
+    cx: &mut Context<'_>,
+    step: impl FnOnce(&mut Service, ConnectionId, &Tree, Conditions) -> T,
+) -> T {
+    let state = cx.replica.machine();
+    let conditions = Conditions {
+        now: cx.now,
+        stalled_since: cx.services.zookeeper.stalled_since,
+        users_revision: state.users().checked(),
+        version: cx.replica.version(),
+    };
+    step(
+        &mut cx.services.zookeeper.service,
+        ConnectionId(cx.task.id.0),
+        &state.models().zookeeper,
+        conditions,
+    )
+}
+
+fn open(cx: &mut Context<'_>, certificate: Option<String>) {
+    let password = ((u128::from(cx.env.random()) << 64) | u128::from(cx.env.random())).to_le_bytes();
+    let client = Client { address: address(cx), certificate, password };
+    cx.services.zookeeper.service.open(cx.now, ConnectionId(cx.task.id.0), client);
+}
+
+fn address(cx: &Context<'_>) -> SocketAddr {
+    cx.caller().address.unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0))
+}
+
+fn take_reply(cx: &mut Context<'_>, pending: &mut Option<Ticket<Reply>>) -> Option<Reply> {
+    let Poll::Ready(reply) = cx.reply((*pending)?) else { return None };
+    *pending = None;
+    Some(reply.unwrap_or_else(Reply::Failed))
+}
+
+/// Submits the part of a request for which the cluster has space, if any.
+fn submit(cx: &mut Context<'_>, request: ReplicaRequest) -> Option<Ticket<Reply>> {
+    let ReplicaRequest::Propose(mut command) = request else {
+        return Some(cx.submit(requests::zookeeper_service(request)));
+    };
+    let holder = cx.holder();
+    if cx.space_limit().is_some() {
+        let has_space = |growth, owner: Option<_>| cx.check_space_for(&holder, growth, owner.map(ephemerals));
+        command = space::admit(command, |growth, owner| has_space(growth, owner).is_ok())?;
     }
-    cx.tasks.wake(cx.services.zookeeper.job);
+
+    let work = work_of_keys(cx.state().models().zookeeper.cost(&command));
+    let limited = space::creates(&command);
+    let request = requests::zookeeper_service(ReplicaRequest::Propose(command));
+    let request = match limited {
+        Some(Limited::Session) => cx.allot(&SESSIONS, &holder, request),
+        Some(Limited::TimedNode) => cx.allot(&TIMED_NODES, &holder, request),
+        None => request,
+    };
+    Some(cx.submit_in_turn(request, work))
+}
+
+fn ephemerals(session: SessionId) -> Records {
+    Records::Owned {
+        owner: session.0,
+        count: |models, owner| models.zookeeper.ephemeral_count(SessionId(owner)),
+    }
+}
+
+/// Closes the connection for a reason of its front end, and returns that.
+fn on_violation(cx: &mut Context<'_>, violation: Violation) -> &'static str {
+    let why = match violation {
+        Violation::LongFrame if connection(cx).is_admitted() => return close_at(cx, Limit::RequestSize),
+        Violation::LongFrame => "the client has sent a long frame, or another protocol",
+        Violation::Stalled => "the client has not read a reply within response-timeout",
+    };
+    connection(cx).close(why);
+    why
+}
+
+/// Closes the connection at a limit of the member, and returns the reason.
+fn close_at(cx: &mut Context<'_>, limit: Limit) -> &'static str {
+    report(cx, limit);
+    connection(cx).close(limit.reason());
+    limit.reason()
+}
+
+fn report(cx: &mut Context<'_>, limit: Limit) {
+    let cause = (limit == Limit::Disk).then(|| cx.space_limit()).flatten();
+    let name = cause.map_or(limit.name(), SpaceLimit::name);
+    cx.notify(Notice::Limit { name, message: format!("ZooKeeper's API: {}", limit.reason()) });
+}
+
+fn warn(cx: &mut Context<'_>, why: &str) {
+    if !is_ordinary(why) {
+        let line = format!("closed a ZooKeeper connection from {}: {why}", address(cx).ip());
+        cx.notify(Notice::RepeatedWarning(line));
+    }
 }

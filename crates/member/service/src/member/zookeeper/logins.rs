@@ -1,5 +1,6 @@
 //! The cluster's users on ZooKeeper's connections.
 
+use super::connection::connection;
 use crate::member::admission::audit_entry;
 use crate::member::logins::{Identification, Refresh};
 use crate::member::{AuditResult, Context, Notice, Rejection};
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Login, Password, Proof, Route, Verified};
 use synod_zookeeper::sasl;
-use synod_zookeeper::service::{self, Access, ConnectionId};
+use synod_zookeeper::service::{self, Access};
 
 pub(super) const ROUTE: Route = Route { name: "ZooKeeper login", access: synod_auth::Access::User };
 
@@ -21,7 +22,7 @@ pub(super) struct Logins {
     attempts: VecDeque<Attempt>,
     is_verifying: bool,
     /// The login that has given the connection its `sasl` identity.
-    sasl: Option<(ConnectionId, Login)>,
+    sasl: Option<Login>,
 }
 
 #[derive(Default)]
@@ -35,7 +36,7 @@ struct Attempt {
 
 impl Logins {
     /// Begins to check all logins against the current users, including an additional one.
-    pub(super) fn verify(&mut self, cx: &mut Context<'_>, id: ConnectionId, login: Option<service::Login>) {
+    pub(super) fn verify(&mut self, cx: &mut Context<'_>, login: Option<service::Login>) {
         self.is_verifying = true;
         if self.verified.is_empty() && cx.caller().certificate.is_some() {
             self.attempts.push_back(Attempt { login: cx.login().clone(), ..Attempt::default() });
@@ -45,13 +46,13 @@ impl Logins {
                 let proof = Proof::Password { user, password: Password(password) };
                 self.attempts.push_back(Attempt { proof: Some(proof), ..Attempt::default() });
             }
-            Some(service::Login::Sasl(proof)) => self.verify_sasl(cx, id, &proof),
+            Some(service::Login::Sasl(proof)) => self.verify_sasl(cx, &proof),
             None => {}
         }
     }
 
     /// The handshake was a command, so this member knows every password that was set before it.
-    fn verify_sasl(&mut self, cx: &mut Context<'_>, id: ConnectionId, proof: &sasl::Proof) {
+    fn verify_sasl(&mut self, cx: &mut Context<'_>, proof: &sasl::Proof) {
         let valid = cx.state().users().credentials(&proof.user, cx.wall_time());
         let matched = valid.filter_map(|it| Some((proof.verify(&it.sasl_secret?)?, it.revision))).next();
         let Some((confirmation, revision)) = matched else {
@@ -68,9 +69,9 @@ impl Logins {
 
         let login = Login::Password(Some(Verified { user: proof.user.clone(), revision, stamp: None }));
         cx.charge_to(&proof.user);
-        self.sasl = Some((id, login.clone()));
+        self.sasl = Some(login.clone());
         self.attempts.push_back(Attempt { login, ..Attempt::default() });
-        cx.services.zookeeper.service.on_proved(id, &proof.user, confirmation);
+        connection(cx).on_proved(&proof.user, confirmation);
     }
 
     /// Returns the latest login that names a user, for the audit log.
@@ -91,13 +92,10 @@ impl Logins {
         self.is_verifying = false;
 
         // Another login may still admit the connection, but it must not keep this identity.
-        if let Some((id, login)) = &self.sasl
+        if let Some(login) = &self.sasl
             && login.user(cx.state().users()).is_err()
         {
-            cx.services
-                .zookeeper
-                .service
-                .close(*id, "the client has lost its access, because its SASL login has ended");
+            connection(cx).close("the client has lost its access, because its SASL login has ended");
         }
         let granted = self.verified.iter().filter_map(|login| access_of(cx.state().users(), login).ok());
         Poll::Ready(Ok(granted.max().unwrap_or(Access::Denied)))

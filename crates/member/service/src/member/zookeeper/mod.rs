@@ -1,7 +1,5 @@
-//! ZooKeeper's API. [`synod_zookeeper::service`] orders the requests and events of all connections.
-//!
-//! One job runs the turns of that service, which send events and results. Each connection is a call, which
-//! runs its own requests, so that they count as its client's work.
+//! ZooKeeper's API. Each connection is a call, which runs its requests and sends its events.
+//! [`synod_zookeeper::service`] has the rules of their order.
 
 mod connection;
 mod logins;
@@ -9,28 +7,17 @@ mod summary;
 
 pub use summary::Summary;
 
-use super::quotas::{Holder, Quota};
-use super::sharing::work_of_keys;
-use super::space::Records;
+use super::quotas::Quota;
 use super::tasks::Tasks;
-use super::{Call, Context, Job, Notice, SpaceLimit, TaskId, Ticket, requests};
+use super::{Call, Progress, TaskId};
+use crate::Machine;
 use bytes::Bytes;
-use core::net::IpAddr;
-use std::collections::{BTreeMap, VecDeque};
-use std::task::Poll;
-use synod_protocols::{Time, log};
-use synod_replica::ClientError;
-use synod_zookeeper::Limit;
-use synod_zookeeper::protocol::SessionId;
-use synod_zookeeper::service::{
-    Answered, Conditions, ConnectionId, Output, ReplicaRequest, Reply, Service, Token, is_ordinary,
-};
-use synod_zookeeper::space::{self, Limited};
+use synod_protocols::Time;
+use synod_replica::Replica;
+use synod_zookeeper::service::{Answered, Service};
 
 /// Maximum [weight](frame_weight) of the frames without a reply. The front end then stops reading.
 pub const WINDOW_BYTES: usize = 1 << 20;
-/// Size of requests or of unread output from which a full buffer of the member closes a connection, in bytes.
-pub const LARGE_BYTES: usize = 16 << 10;
 
 /// The sessions of all clients.
 pub(super) const SESSIONS: Quota = Quota {
@@ -98,30 +85,12 @@ pub enum Response {
 /// State of all connections.
 pub struct ZooKeeper {
     service: Service,
-    mailboxes: BTreeMap<ConnectionId, Mailbox>,
-    job: TaskId,
     started: Option<Time>,
-    /// Requests to the replica. The job gets all replies, because it must merge them with the events.
-    tokens: BTreeMap<log::Ticket, (Ticket<Reply>, Token)>,
+    leaderless_since: Option<Time>,
+    /// Time since which the member has no leader, or makes no progress.
+    stalled_since: Option<Time>,
     /// The requests that a connection has answered in the current poll, for the statistics.
     pub(super) answered: Vec<Answered>,
-}
-
-/// The outputs that a connection's call has not taken yet. The service limits their size.
-struct Mailbox {
-    /// `None` once the call has ended.
-    task: Option<TaskId>,
-    address: IpAddr,
-    /// Holder of what the connection creates. The job submits some of its requests.
-    holder: Holder,
-    outputs: VecDeque<Output>,
-    is_closed: bool,
-}
-
-/// The job that runs the service.
-#[derive(Default)]
-struct Turns {
-    leaderless_since: Option<Time>,
 }
 
 /// Returns the memory that a waiting frame needs, in bytes.
@@ -135,15 +104,35 @@ impl ZooKeeper {
         &self.service
     }
 
-    pub(super) fn start(config: &super::Config, tasks: &mut Tasks) -> ZooKeeper {
+    pub(super) fn new(config: &super::Config) -> ZooKeeper {
         ZooKeeper {
             service: Service::new(config.zookeeper.clone()),
-            mailboxes: BTreeMap::new(),
             started: None,
-            job: tasks.spawn(Turns::default()),
-            tokens: BTreeMap::new(),
+            leaderless_since: None,
+            stalled_since: None,
             answered: Vec::new(),
         }
+    }
+
+    /// Passes the applied changes to the connections that watch them, and wakes their calls.
+    pub(super) fn follow(
+        &mut self,
+        now: Time,
+        replica: &mut Replica<Machine>,
+        progress: &Progress,
+        tasks: &mut Tasks,
+    ) {
+        self.started.get_or_insert(now);
+        let has_leader = replica.log_status().leader.is_some();
+        self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
+        let stalled_since = self.leaderless_since.into_iter().chain(progress.delayed_since()).min();
+        if stalled_since != self.stalled_since {
+            self.stalled_since = stalled_since;
+            self.service.connections().for_each(|connection| tasks.defer(TaskId(connection.id.0)));
+        }
+
+        let tree = &mut replica.machine_mut().models_mut().zookeeper;
+        self.service.follow(tree, |connection| tasks.wake(TaskId(connection.0)));
     }
 }
 
@@ -154,126 +143,5 @@ pub(super) fn call_for(config: &super::Config, request: Request) -> Box<dyn Call
             is_detailed,
             needs_user: is_detailed && !config.zookeeper.allows_anonymous,
         }),
-    }
-}
-
-impl Job for Turns {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while let Some(reply) = cx.next_reply() {
-            let (ticket, token) =
-                cx.services.zookeeper.tokens.remove(&reply.ticket).expect("a request has one reply");
-            let reply = ticket.result(reply.outcome).unwrap_or_else(Reply::Failed);
-            cx.services.zookeeper.service.on_reply(token, reply);
-        }
-        // The first turn without connections stops the recording of changes.
-        if cx.services.zookeeper.service.connections().len() > 0 {
-            cx.wake_on_next_run();
-        }
-        cx.wake_on_leader_change();
-        cx.services.zookeeper.started.get_or_insert(cx.now);
-
-        self.leaderless_since =
-            cx.conditions.leader.is_none().then(|| self.leaderless_since.unwrap_or(cx.now));
-        let conditions = Conditions {
-            is_trusted: cx.is_trusted(),
-            stalled_since: self.leaderless_since.into_iter().chain(cx.kernel.progress.delayed_since()).min(),
-            users_revision: cx.state().users().checked(),
-            version: cx.replica.version(),
-        };
-        let tree = &mut cx.replica.machine_mut().models_mut().zookeeper;
-        let mut outputs = Vec::new();
-        if let Err(error) = cx.services.zookeeper.service.turn(cx.now, tree, conditions, &mut outputs) {
-            cx.on_state_error("ZooKeeper's nodes cannot be read", error);
-        }
-        outputs.into_iter().for_each(|output| execute(cx, output));
-
-        if let Some(deadline) = cx.services.zookeeper.service.deadline() {
-            cx.wake_at(deadline);
-        }
-        Poll::Pending
-    }
-
-    fn runs_in_quarantine(&self) -> bool {
-        true
-    }
-}
-
-fn execute(cx: &mut Context<'_>, output: Output) {
-    match output {
-        Output::Submit { token, request } => {
-            let holder = cx.services.zookeeper.mailboxes.get(&token.0).map(|it| it.holder.clone());
-            let holder = holder.unwrap_or_else(|| cx.holder());
-            let Some(request) = within_space(cx, &holder, request) else {
-                cx.services.zookeeper.service.on_reply(token, Reply::Failed(ClientError::DiskFull));
-                return cx.tasks.wake(cx.services.zookeeper.job);
-            };
-            let tree = &cx.state().models().zookeeper;
-            let (cost, limited) = match &request {
-                ReplicaRequest::Propose(command) => (tree.cost(command), space::creates(command)),
-                _ => (0, None),
-            };
-            let request = requests::zookeeper_service(request);
-            let request = match limited {
-                Some(Limited::Session) => cx.allot(&SESSIONS, &holder, request),
-                Some(Limited::TimedNode) => cx.allot(&TIMED_NODES, &holder, request),
-                None => request,
-            };
-            let ticket = cx.submit_as(cx.services.zookeeper.job, request, work_of_keys(cost));
-            cx.services.zookeeper.tokens.insert(ticket.id, (ticket, token));
-        }
-        Output::Refused(limit) => {
-            let cause = (limit == Limit::Disk).then(|| cx.space_limit()).flatten();
-            let name = cause.map_or(limit.name(), SpaceLimit::name);
-            cx.notify(Notice::Limit { name, message: format!("ZooKeeper's API: {}", limit.reason()) });
-        }
-        Output::Send { connection, .. }
-        | Output::Close { connection, .. }
-        | Output::Deleted { connection, .. }
-        | Output::Verify { connection, .. } => deliver(cx, connection, output),
-        Output::Runnable(connection) => {
-            if let Some(task) = cx.services.zookeeper.mailboxes.get(&connection).and_then(|it| it.task) {
-                cx.tasks.wake(task);
-            }
-        }
-    }
-}
-
-/// Returns the part of a request for which the cluster has space, if any.
-fn within_space(cx: &Context<'_>, holder: &Holder, request: ReplicaRequest) -> Option<ReplicaRequest> {
-    match request {
-        ReplicaRequest::Propose(command) if cx.space_limit().is_some() => {
-            let has_space =
-                |growth, owner: Option<_>| cx.check_space_for(holder, growth, owner.map(ephemerals)).is_ok();
-            space::admit(command, has_space).map(ReplicaRequest::Propose)
-        }
-        request => Some(request),
-    }
-}
-
-fn ephemerals(session: SessionId) -> Records {
-    Records::Owned {
-        owner: session.0,
-        count: |models, owner| models.zookeeper.ephemeral_count(SessionId(owner)),
-    }
-}
-
-fn deliver(cx: &mut Context<'_>, connection: ConnectionId, output: Output) {
-    let mailboxes = &mut cx.services.zookeeper.mailboxes;
-    let Some(mailbox) = mailboxes.get_mut(&connection) else { return };
-    if let Output::Close { why, .. } = output {
-        mailbox.is_closed = true;
-        if !is_ordinary(why) {
-            let line = format!("closed a ZooKeeper connection from {}: {why}", mailbox.address);
-            cx.out.notices.push(Notice::RepeatedWarning(line));
-        }
-    }
-
-    if let Some(task) = mailbox.task {
-        mailbox.outputs.push_back(output);
-        if task != cx.task.id {
-            cx.tasks.wake(task);
-        }
-    } else if mailbox.is_closed {
-        mailboxes.remove(&connection);
     }
 }

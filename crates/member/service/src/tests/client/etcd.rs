@@ -1,7 +1,7 @@
 //! etcd's API. Methods are named like `KV/Put`, and with their package if that is not `etcdserverpb`.
 
 use super::{Call, Client};
-use crate::member::etcd::{Request, Response};
+use crate::member::etcd::{Batches, Outcome, Request, Response};
 use crate::member::{self, Output};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -37,6 +37,30 @@ impl Client {
         let message = (rpc.kind != RpcKind::Watch).then_some(message);
         let session = self.headers.get(header::SESSION).map(|token| token.to_str().expect("text").to_owned());
         self.open(member::Request::Etcd(Request { session, ..Request::new(rpc, message) }))
+    }
+
+    /// Begins one batch of small requests. The result waits for the outcome of each.
+    pub(crate) fn begin_batch(
+        &self,
+        method: &str,
+        requests: &[impl Message],
+    ) -> impl FnOnce() -> Vec<Outcome> {
+        let rpc = Rpc::of(&path_of(method)).expect("the method exists");
+        let mut batches = Batches::default();
+        for request in requests {
+            let request = Request::new(rpc, Some(request.encode_to_vec().into()));
+            batches.push(Default::default(), request.prepared(&Default::default()), ());
+        }
+        let (_, request, waiting) = batches.into_calls().next().expect("there is a request");
+        let call = self.open(request);
+
+        move || {
+            let mut outcomes = Vec::new();
+            let output = call.next();
+            let room_bytes = call.client.host().environment.room_bytes;
+            waiting.finish(output, |(), bytes| bytes <= room_bytes, |(), outcome| outcomes.push(outcome));
+            outcomes
+        }
     }
 
     pub(crate) fn put(&self, key: &str, value: &str) -> Result<(), Refusal> {

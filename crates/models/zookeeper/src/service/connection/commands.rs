@@ -2,12 +2,16 @@
 //!
 //! A read between two pipelined writes must see the first and not the second. Waiting for the first would
 //! give each write a sync of its own. So small reads travel in the command, and run when it is applied.
+//!
+//! Such a read may set a watch, which must fire for exactly the later changes. But its result arrives only
+//! after those have passed the watches. So the connection *follows* the path from the proposal on, and keeps
+//! its changes until it can merge them with the results.
 
 use super::{Connection, MALFORMED, QUEUED_MAX, Queued, State};
 use crate::command::{Command, Written};
 use crate::protocol::{Request, Response, Zxid, opcode};
-use crate::service::interface::Purpose;
 use crate::service::reads::with_watch;
+use crate::service::watches::PERSISTENT;
 use crate::service::{Output, ReplicaRequest, Turn};
 use crate::tree::Failure;
 use synod_replica::Versions;
@@ -32,6 +36,10 @@ impl Connection {
         for frame in &frames {
             let Ok((_, request)) = Request::decode(frame.clone()) else { return self.close(MALFORMED) };
             self.admission.disclose_for(&request);
+            if let Request::Exists { path, watch: true } | Request::GetData { path, watch: true } = &request {
+                // The size of a command bounds these paths.
+                _ = turn.followed.add(self.id, path, PERSISTENT, usize::MAX);
+            }
         }
 
         let attachment = self.attachment.expect("requests run after the handshake");
@@ -40,7 +48,7 @@ impl Connection {
         let limits = turn.config.limits;
         let command = Command::Write { attachment, caller, users_revision, limits, frames };
         self.state = State::Writing(count);
-        self.submit(Purpose::Request, ReplicaRequest::Propose(command.to_log()), turn);
+        turn.out.push(Output::Submit(ReplicaRequest::Propose(command.to_log())));
     }
 
     /// Takes the results of a command with `count` requests. If it has ended early, the next ones are
@@ -57,19 +65,38 @@ impl Connection {
         self.written = written.into();
     }
 
-    /// True if the result of a lookup has not been sent yet.
-    pub(in crate::service) fn has_lookup_results(&self) -> bool {
-        self.queue.iter().take(self.written.len()).any(|queued| opcode::is_lookup(queued.opcode))
+    /// Sends the events and the results that have arrived, in the order of their zxids.
+    pub(in crate::service) fn send_arrived(&mut self, turn: &mut Turn<'_>) -> Result<(), ModelError> {
+        // A connection that is closing may have lost changes, which its results would overtake.
+        while self.closing.is_none()
+            && let Some(arrived) = self.events.pop()
+        {
+            self.send_results_before(arrived.zxid, turn)?;
+            let is_watched = turn.watches.trigger_one(self.id, &arrived.event) || arrived.has_fired;
+            if is_watched && arrived.is_readable {
+                self.output.push_event(&arrived.event, arrived.zxid, turn.stats);
+            }
+        }
+        self.send_results_before(Zxid(i64::MAX), turn)?;
+        if !matches!(self.state, State::Writing(_)) {
+            turn.followed.remove_all(self.id);
+        }
+        Ok(())
     }
 
-    /// Returns the zxid of the next result that waits for the events before it.
-    pub(in crate::service) fn next_result(&self) -> Option<Zxid> {
-        self.written.front().filter(|_| !self.is_closing()).map(|written| written.zxid)
+    fn send_results_before(&mut self, end: Zxid, turn: &mut Turn<'_>) -> Result<(), ModelError> {
+        let is_due = |zxid: Zxid| zxid < end;
+        while self.closing.is_none()
+            && let Some(written) = self.written.pop_front_if(|written| is_due(written.zxid))
+        {
+            self.send_result(written, turn)?;
+        }
+        Ok(())
     }
 
-    /// Sends that result. A lookup sets its watch now, so it fires for exactly the later changes.
-    pub(in crate::service) fn send_result(&mut self, turn: &mut Turn<'_>) -> Result<(), ModelError> {
-        let Written { zxid, mut result, .. } = self.written.pop_front().expect("a result waits");
+    /// A lookup sets its watch now, so it fires for exactly the later changes.
+    fn send_result(&mut self, written: Written, turn: &mut Turn<'_>) -> Result<(), ModelError> {
+        let Written { zxid, mut result, .. } = written;
         let head = &self.queue[0];
         if opcode::is_write(head.opcode) {
             turn.stats.writes += 1;
@@ -77,7 +104,7 @@ impl Connection {
                 && let Ok((_, request)) = Request::decode(head.frame.clone())
             {
                 let paths = deleted_paths(request);
-                turn.out.push(Output::Deleted { connection: self.id, paths, arrived: head.arrived });
+                turn.out.push(Output::Deleted { paths, arrived: head.arrived });
             }
         } else if let Ok((_, request)) = Request::decode(head.frame.clone()) {
             result = self.counted(with_watch(self.id, &request, result.map_err(Failure::Refused), turn))?;

@@ -142,11 +142,14 @@ fn group_in_path(cx: &Context<'_, '_>) -> Result<GroupId, ApiError> {
 }
 
 fn change(cx: &mut Context<'_, '_>, change: Change) -> Handled<api::Layout> {
-    cx.ask_replica(requests::groups(GroupCommand::Change { change })).then(|cx, result| {
-        result.map_err(|why| conflict(ErrorCode::Layout, why.to_string()))?;
+    let mut change = cx.ask_replica(requests::groups(GroupCommand::Change { change }));
+    let mut reports = None;
+    Ok(Wait::new(move |cx| {
+        ready!(change.result(cx))?.map_err(|why| conflict(ErrorCode::Layout, why.to_string()))?;
         // The change has succeeded, even if this member is no longer the leader.
-        cx.coordinate(requests::reports()).map(|cx, reports| Ok(describe(cx, &reports.unwrap_or_default())))
-    })
+        let reports = ready!(reports.get_or_insert_with(|| cx.coordinate(requests::reports())).poll(cx))?;
+        Poll::Ready(Ok(describe(cx, &reports.unwrap_or_default())))
+    }))
 }
 
 fn describe(cx: &Context<'_, '_>, reports: &[LastReport]) -> api::Layout {

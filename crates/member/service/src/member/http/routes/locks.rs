@@ -5,6 +5,7 @@
 
 use super::prelude::*;
 use super::sagas::parse_wait;
+use crate::member::Work;
 use crate::member::http::CLAIMS;
 use crate::member::http::context::parse_sequencer;
 use crate::member::http::error::no_space;
@@ -96,15 +97,17 @@ routes!(
         let growth = Growth::of_record(claim.lock.len() + claim.label.len() + value_bytes);
         cx.check_space_for(&cx.holder(), growth, Some(Records::Of(&CLAIMS))).map_err(no_space)?;
 
-        propose(cx, &Command::Claim { claim, queues: body.queue })?.then(|cx, status| {
-            let status = status.ok_or(Refusal::Unknown)?;
+        let mut claiming = propose(cx, Command::Claim { claim, queues: body.queue });
+        let mut renewal = None;
+        Ok(Wait::new(move |cx| {
+            let status = ready!(claiming.result(cx))?.as_ref().ok_or(Refusal::Unknown)?;
             // The lease of a retry has begun before this request.
             let remaining = match status.claim.key {
-                Some(_) => renew_new_claim(cx, status.id)?,
-                None => done(Duration::from_millis(status.claim.ttl_ms))?,
+                Some(_) => ready!(begun(&mut renewal, || renew_new_claim(cx, status.id))?.poll(cx))?,
+                None => Duration::from_millis(status.claim.ttl_ms),
             };
-            remaining.map(|_, remaining| Ok(describe_status(status, remaining)))
-        })
+            Poll::Ready(Ok(describe_status(status.clone(), remaining)))
+        }))
     }
 
     /// Renew a claim
@@ -124,12 +127,17 @@ routes!(
             wait.map_err(|_| ApiError::malformed("`wait-ms` is invalid: use a number of milliseconds"))?;
         let id = find_permitted(cx)?.id;
 
-        lease_time(cx, id, true)?.then(move |cx, remaining| {
+        let mut renewal = lease_time(cx, id, true)?;
+        let mut grant = None;
+        Ok(Wait::new(move |cx| {
+            let remaining = *ready!(renewal.result(cx))?;
             let deadline = cx.end_of_wait(wait.min(remaining / 2).min(WAIT_MAX));
             let is_held = |cx: &Context<'_, '_>| Ok(find_permitted(cx)?.sequencer.is_some());
-            wait_for(cx, Topic::Claim(id), deadline, is_held)
-                .then_read(move |cx| Ok(describe_status(find_permitted(cx)?, remaining)))
-        })
+            ready!(
+                grant.get_or_insert_with(|| wait_for(cx, Topic::Claim(id), deadline, is_held)).result(cx)
+            )?;
+            cx.read(|cx| Ok(describe_status(find_permitted(cx)?, remaining)))
+        }))
     }
 
     /// Release a lock, or leave its queue
@@ -145,7 +153,7 @@ routes!(
         let has_failed =
             has_failed.map_err(|_| ApiError::malformed("`failed` is invalid: use true or false"))?;
         let id = find_permitted(cx)?.id.0;
-        propose(cx, &Command::Release { id, has_failed })?
+        propose(cx, Command::Release { id, has_failed })
             .map(move |_, _| Ok(Released { released: id.to_string() }))
     }
 
@@ -209,8 +217,11 @@ routes!(
             permit(cx, &name)?;
             Ok(version_of(locks::get(cx.state().locks().table(), name.as_bytes())?.as_ref()) != since)
         };
-        wait_for(cx, Topic::Lock(name.clone()), deadline, has_changed)
-            .then_read(move |cx| Ok(describe_lock(cx.state().locks(), &name, Owner(from))?))
+        let mut change = wait_for(cx, Topic::Lock(name.clone()), deadline, has_changed);
+        Ok(Wait::new(move |cx| {
+            ready!(change.result(cx))?;
+            cx.read(|cx| Ok(describe_lock(cx.state().locks(), &name, Owner(from))?))
+        }))
     }
 
     /// List the locks that are not free
@@ -287,18 +298,23 @@ fn find_permitted(cx: &Context<'_, '_>) -> Result<Status, Halt> {
 }
 
 /// Proposes a claim or a release. Its only scan is the search for the first claim in the lock's queue.
-fn propose(cx: &mut Context<'_, '_>, command: &Command) -> Handled<Option<Status>> {
+fn propose(cx: &Context<'_, '_>, command: Command) -> Wait<Option<Status>> {
     let lock = cx.segment(&LOCK).into_owned();
-    let is_claim = matches!(command, Command::Claim { .. });
-    let mut request = requests::locks(command);
-    let trial = Wait::new(move |cx| cx.measure(|cx| cx.state().locks().waiting(&lock, Owner(0), 1)).map(Ok));
-    trial.then(move |cx, measured| {
-        if is_claim {
-            request = cx.allot(&CLAIMS, &cx.holder(), request);
-        }
-        let id = cx.id();
-        let ticket = cx.submit_as(id, request, measured.work);
-        Wait::new(move |cx| cx.reply(ticket).map_err(Halt::from)).map(|_, result| Ok(result?))
+    let mut proposal = None;
+    Wait::new(move |cx| {
+        let ticket = match proposal {
+            Some(ticket) => ticket,
+            None => {
+                let trial = ready!(cx.measure(|cx| cx.state().locks().waiting(&lock, Owner(0), 1)));
+                ready!(cx.declare(Work::Command(trial.work)));
+                let mut request = requests::locks(&command);
+                if matches!(command, Command::Claim { .. }) {
+                    request = cx.allot(&CLAIMS, &cx.holder(), request);
+                }
+                *proposal.insert(cx.submit(request))
+            }
+        };
+        Poll::Ready(Ok(ready!(cx.reply(ticket))??))
     })
 }
 

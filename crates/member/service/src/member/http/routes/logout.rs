@@ -17,9 +17,11 @@ routes!(
         };
         let now = cx.now;
         let turn = cx.kernel.logins.schedule_change(now, &token.user);
-        Wait::new(move |cx| cx.until(turn).map(Ok)).then(move |cx, ()| {
-            let entry = synod_etcd::logout_entry(&token);
-            cx.ask_replica(requests::store(entry)).map(|_, _| Ok(LoggedOut { had_token: true }))
-        })
+        let mut entry = None;
+        Ok(Wait::new(move |cx| {
+            ready!(cx.until(turn));
+            let outcome = cx.request(&mut entry, || requests::store(synod_etcd::logout_entry(&token)));
+            outcome.map_ok(|_| LoggedOut { had_token: true }).map_err(Halt::from)
+        }))
     }
 );

@@ -6,11 +6,12 @@ use super::prelude::*;
 use crate::member::groups;
 use crate::member::http::permissions::replying_participant;
 use crate::member::transactions::{self, Clearance, Envelope, RemoteKeyspace, To, registration};
+use std::mem;
 use std::time::Duration;
 use synod_api::participants::CommitMessages;
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{Trial, TrialError, adds_data, admitted, check_op};
-use synod_keyspaces::{Command, Contact, KeyspaceId, Limit};
+use synod_keyspaces::transactions::{Trial, adds_data, admitted, check_op};
+use synod_keyspaces::{Branches, Command, Contact, KeyspaceId, Limit};
 use synod_protocols::commit::{Decision, KeyOp, Message, Outcome, Refusal, TxnId, Vote, one_line};
 use synod_protocols::{NodeId, Wire};
 
@@ -68,10 +69,10 @@ fn deliver_to_keyspace(
     cx: &mut Context<'_, '_>,
     envelope: &Envelope,
     receiver: &RemoteKeyspace,
-    messages: Vec<Message>,
+    mut messages: Vec<Message>,
 ) -> Handled<Vec<Message>> {
     let coordinator = envelope.coordinator;
-    let ops = messages.iter().map(checked_work).collect::<Result<Vec<_>, _>>()?.concat();
+    let mut ops = messages.iter().map(checked_work).collect::<Result<Vec<_>, _>>()?.concat();
     permit_coordinator(cx, &receiver.name, coordinator)?;
     cx.permit_ops(&receiver.name, &ops)?;
 
@@ -84,27 +85,44 @@ fn deliver_to_keyspace(
     let space = keyspace(cx, own, coordinator, receiver)?;
     cx.note_history_gap(&receiver.name);
     let to = NodeId(space.0);
-    store_contact(cx, space, envelope)?.then(move |cx, spread| {
-        match (spread, cx.require_space(Growth::Data)) {
-            (Some(why), _) => {
-                exchange_refusing(cx, coordinator, to, messages, Refusal::Failed { why }, |_| true)
-            }
-            (None, Err(shortage)) => {
-                let reason = Refusal::Unavailable { why: shortage.message };
-                exchange_refusing(cx, coordinator, to, messages, reason, grows)
-            }
-            (None, Ok(())) => clear(cx, Trial::of(vec![(space, ops)])).then(move |cx, result| match result {
-                Ok(()) => exchange(cx, coordinator, to, messages),
-                Err(error) => exchange_refusing(cx, coordinator, to, messages, error.into(), |_| true),
-            }),
-        }
-    })
+    let mut contact = store_contact(cx, space, envelope)?;
+    let mut clearing = None;
+    let mut responses = None;
+    Ok(Wait::new(move |cx| {
+        let spread = ready!(contact.result(cx))?;
+        let clearing = begun(&mut clearing, || clear(cx, spread.take(), vec![(space, mem::take(&mut ops))]))?;
+        let obstacle = ready!(clearing.result(cx))?;
+        let begin = || match obstacle.take() {
+            Some(obstacle) => exchange_refusing(cx, coordinator, to, mem::take(&mut messages), obstacle),
+            None => exchange(cx, coordinator, to, mem::take(&mut messages)),
+        };
+        begun(&mut responses, begin)?.poll(cx)
+    }))
 }
 
-/// Waits for the trial and the turn of costly work.
-fn clear(cx: &Context<'_, '_>, trial: Option<Trial>) -> Wait<Result<(), TrialError>> {
+/// The reason why a keyspace refuses the work of some messages.
+struct Obstacle {
+    reason: Refusal,
+    is_refused: fn(&Message) -> bool,
+}
+
+/// Waits for the trial and the turn of costly work. `spread` is the result of [`store_contact`].
+fn clear(cx: &Context<'_, '_>, spread: Option<String>, work: Branches) -> Handled<Option<Obstacle>> {
+    if let Some(why) = spread {
+        return done(Some(Obstacle { reason: Refusal::Failed { why }, is_refused: |_| true }));
+    }
+    if let Err(shortage) = cx.require_space(Growth::Data) {
+        return done(Some(Obstacle {
+            reason: Refusal::Unavailable { why: shortage.message },
+            is_refused: grows,
+        }));
+    }
+    let Some(trial) = Trial::of(work) else { return done(None) };
     let mut clearance = Clearance::new(cx.queue_deadline());
-    Wait::new(move |cx| trial.as_ref().map_or(Poll::Ready(Ok(())), |trial| clearance.poll(cx, trial)).map(Ok))
+    Ok(Wait::new(move |cx| {
+        let error = ready!(clearance.poll(cx, &trial)).err();
+        Poll::Ready(Ok(error.map(|error| Obstacle { reason: error.into(), is_refused: |_| true })))
+    }))
 }
 
 /// Exchanges messages with a keyspace, but omits the work of those that are refused. The keyspace then
@@ -115,8 +133,7 @@ fn exchange_refusing(
     from: NodeId,
     to: NodeId,
     mut messages: Vec<Message>,
-    reason: Refusal,
-    is_refused: fn(&Message) -> bool,
+    Obstacle { reason, is_refused }: Obstacle,
 ) -> Handled<Vec<Message>> {
     let refused: Vec<TxnId> =
         messages.iter_mut().filter(|it| is_refused(it)).filter_map(remove_work).collect();

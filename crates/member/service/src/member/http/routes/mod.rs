@@ -33,7 +33,7 @@ mod prelude {
     pub(super) use super::super::context::Context;
     pub(super) use super::super::error::{bad_request, conflict, invalid_after, unavailable, unreadable};
     pub(super) use super::super::route::{AFTER, Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
-    pub(super) use super::super::wait::{Halt, Handled, Wait, done};
+    pub(super) use super::super::wait::{Halt, Handled, Wait, begun, done};
     pub(super) use super::{in_api, millis};
     pub(super) use crate::member::Growth;
     pub(super) use crate::member::requests;

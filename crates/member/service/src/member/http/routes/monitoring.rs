@@ -34,12 +34,17 @@ routes!(
     #[route("GET /metrics", Access::Open, needs(Needs::Monitoring), content_type("text/plain"))]
     fn metrics(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
         // Only the leader has these, and it needs no quorum for them.
-        cx.coordinate(requests::stats(false)).then(|cx, work| {
-            let work = work.unwrap_or_default();
-            cx.coordinate(requests::reports()).then(|cx, reports| {
-                cx.delegate(HostRoute::Metrics { work, reports: reports.unwrap_or_default() })
-            })
-        })
+        let mut work = cx.coordinate(requests::stats(false)).map(|_, work| Ok(work.unwrap_or_default()))?;
+        let mut reports = None;
+        let mut metrics = None;
+        Ok(Wait::new(move |cx| {
+            let work = ready!(work.result(cx))?;
+            let reports =
+                ready!(reports.get_or_insert_with(|| cx.coordinate(requests::reports())).result(cx))?;
+            let route =
+                || HostRoute::Metrics { work: work.clone(), reports: reports.clone().unwrap_or_default() };
+            begun(&mut metrics, || cx.delegate(route()))?.poll(cx)
+        }))
     }
 
     /// Show the member's status
@@ -101,10 +106,12 @@ routes!(
     fn events(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
         let id = cx.id();
         cx.services.http.observers.insert(id);
-        cx.ask_host(|ticket| HostCall::Subscribe(id, ticket)).then(|_, subscribed| match subscribed {
-            Ok(()) => stream_events(),
-            Err(refusal) => done(refusal.into()),
-        })
+        let mut subscription = cx.ask_host(|ticket| HostCall::Subscribe(id, ticket));
+        let mut stream = stream_events()?;
+        Ok(Wait::new(move |cx| match ready!(subscription.result(cx))? {
+            Ok(()) => stream.poll(cx),
+            Err(refusal) => Poll::Ready(Ok(refusal.clone().into())),
+        }))
     }
 
     /// Check all files of this member, and compare the members' states

@@ -46,8 +46,15 @@ routes!(
     #[route("GET /v1/orders/{id}", Access::User, leader_only, linearizable, parameters(&[ID]), example_status(404))]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
         let id = stored_id(cx.user(), &cx.segment(&ID));
-        let settled = cx.coordinate(requests::settle(id)).map(|_, settled| Ok(settled?))?;
-        settled.then_read(|cx| Ok(find(cx, &cx.segment(&ID))?.map(|(_, stored)| stored)))?.then(describe)
+        let mut settled = cx.coordinate(requests::settle(id));
+        let mut found =
+            Wait::new(|cx| cx.read(|cx| Ok(find(cx, &cx.segment(&ID))?.map(|(_, stored)| stored))));
+        let mut order = None;
+        Ok(Wait::new(move |cx| {
+            ready!(settled.result(cx))?.clone()?;
+            let stored = ready!(found.result(cx))?;
+            begun(&mut order, || describe(cx, stored.take()))?.poll(cx)
+        }))
     }
 
     /// Prune orders
@@ -73,15 +80,15 @@ routes!(
         let older_than = Duration::from_millis(body.older_than_ms);
         let user = body.user.clone();
 
-        cx.coordinate(requests::stats(false))
-            .then(move |cx, stats| {
-                let elapsed = stats?.elapsed.filter(|_| from.is_empty());
-                Ok(cx.ask_replica(requests::prune_orders(Prune { older_than, user, from, elapsed })))
-            })?
-            .map(|_, pruned| {
-                let next = pruned.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next));
-                Ok(OrdersPruned { pruned: pruned.orders, next })
-            })
+        let mut elapsed = cx.coordinate(requests::stats(false)).map(|_, stats| Ok(stats?.elapsed))?;
+        let mut pruning = None;
+        Ok(Wait::new(move |cx| {
+            let elapsed = ready!(elapsed.result(cx))?.filter(|_| from.is_empty());
+            let prune = || Prune { older_than, user: user.clone(), from: from.clone(), elapsed };
+            let pruned = ready!(cx.request(&mut pruning, || requests::prune_orders(prune())))?;
+            let next = pruned.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next));
+            Poll::Ready(Ok(OrdersPruned { pruned: pruned.orders, next }))
+        }))
     }
 );
 

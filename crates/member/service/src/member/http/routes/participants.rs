@@ -73,13 +73,17 @@ routes!(
         }
 
         let requested = body.clone();
-        cx.ask_participant(|ticket| ParticipantQuery::Identify(body.clone(), ticket)).then(
-            move |cx, result| {
-                let identified = result.map_err(failure)?;
-                check_remote_keyspace(cx, &requested, &identified)?;
-                replace(cx, identified)
-            },
-        )
+        let query = |ticket| ParticipantQuery::Identify(body.clone(), ticket);
+        let mut identified = cx.ask_participant(query).map(move |cx, result| {
+            let identified = result.map_err(failure)?;
+            check_remote_keyspace(cx, &requested, &identified)?;
+            Ok(identified)
+        })?;
+        let mut replacement = None;
+        Ok(Wait::new(move |cx| {
+            let identified = ready!(identified.result(cx))?;
+            begun(&mut replacement, || replace(cx, identified.clone()))?.poll(cx)
+        }))
     }
 
     /// Remove a participant
@@ -90,13 +94,16 @@ routes!(
         let external = find(cx)?;
         let removed = describe(cx, &external);
         let force = is_forced(cx)?;
-        unfinished_work(cx, external, force)?.then(|cx, work| {
-            if let Some(why) = work {
-                return Err(conflict(ErrorCode::ParticipantInTransaction, why).into());
+        let mut work = unfinished_work(cx, external, force)?;
+        let command = Command::Unregister { name: removed.name.clone() };
+        let mut removal = None;
+        Ok(Wait::new(move |cx| {
+            if let Some(why) = ready!(work.result(cx))?.take() {
+                return Poll::Ready(Err(conflict(ErrorCode::ParticipantInTransaction, why).into()));
             }
-            let command = Command::Unregister { name: removed.name.clone() };
-            cx.ask_replica(requests::participant(&command)).map(|_, result| Ok(result.map(|_| removed)?))
-        })
+            ready!(cx.request(&mut removal, || requests::participant(&command)))??;
+            Poll::Ready(Ok(removed.clone()))
+        }))
     }
 
     /// Activate the participants of a restored cluster
@@ -104,8 +111,8 @@ routes!(
     /// A restored cluster calls no participant, because the old cluster may still use them. This request
     /// states that the old cluster is gone for good. It cannot be undone, and is safe to repeat.
     #[route("POST /v1/activate-participants", Access::Admin, linearizable, without_space)]
-    fn activate(cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
-        activate_remaining(cx)
+    fn activate(_cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
+        Ok(activate_remaining())
     }
 );
 
@@ -118,18 +125,22 @@ pub(super) fn require_active(cx: &Context<'_, '_>) -> Result<(), ApiError> {
 }
 
 /// Registers the inactive participants again, one at a time. Calls begin after the last one.
-fn activate_remaining(cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
-    let all = || cx.state().registry().external_participants();
-    let Some(next) = all().find(|it| registration::is_inactive(it)) else {
-        return done(ParticipantList { participants: all().map(|it| describe(cx, it)).collect() });
-    };
-    let command = Command::Register {
-        name: next.name.clone(),
-        description: registration::activated(&next.description),
-    };
-    cx.ask_replica(requests::participant(&command)).then(|cx, result| {
-        result?;
-        activate_remaining(cx)
+fn activate_remaining() -> Wait<ParticipantList> {
+    let mut registering = None;
+    Wait::new(move |cx| {
+        loop {
+            if let Some(ticket) = registering {
+                ready!(cx.reply(ticket))??;
+            }
+            let all = || cx.state().registry().external_participants();
+            let Some(next) = all().find(|it| registration::is_inactive(it)) else {
+                let participants = all().map(|it| describe(cx, it)).collect();
+                return Poll::Ready(Ok(ParticipantList { participants }));
+            };
+            let description = registration::activated(&next.description);
+            let command = Command::Register { name: next.name.clone(), description };
+            registering = Some(cx.submit(requests::participant(&command)));
+        }
     })
 }
 
@@ -188,12 +199,16 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
     cx.attempt.status = before.is_some().then_some(StatusCode::OK);
 
     let Some(replaced) = before.filter(|_| same.is_none()) else { return install(cx, id, new) };
-    unfinished_work(cx, replaced, false)?.then(move |cx, work| {
-        let Some(why) = work else { return install(cx, id, new) };
+    let mut work = unfinished_work(cx, replaced, false)?;
+    let mut installation = None;
+    Ok(Wait::new(move |cx| {
+        let Some(why) = ready!(work.result(cx))? else {
+            return begun(&mut installation, || install(cx, id, new.clone()))?.poll(cx);
+        };
         let advice = "To change only its address or credentials, register the same database or keyspace, or \
                       keep `two-phase` for a service";
-        Err(conflict(ErrorCode::ParticipantInTransaction, format!("{why}. {advice}")).into())
-    })
+        Poll::Ready(Err(conflict(ErrorCode::ParticipantInTransaction, format!("{why}. {advice}")).into()))
+    }))
 }
 
 fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<Participant> {
@@ -202,16 +217,19 @@ fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<P
         description = registration::deactivated(&description);
     }
     let command = Command::Register { name: cx.segment(&NAME).into_owned(), description };
-    let installation = match new {
+    let mut installation = match new {
         Registration::Postgres { .. } => {
-            cx.ask_participant(|ticket| ParticipantQuery::Install(id, new, ticket))
+            let query = |ticket| ParticipantQuery::Install(id, new, ticket);
+            cx.ask_participant(query).map(|_, result| Ok(result.map_err(failure)?))?
         }
-        _ => done(Ok(()))?,
+        _ => done(())?,
     };
-    installation.then(move |cx, result| {
-        result.map_err(failure)?;
-        cx.ask_replica(requests::participant(&command)).map(|cx, result| Ok(describe(cx, &result?)))
-    })
+    let mut registering = None;
+    Ok(Wait::new(move |cx| {
+        ready!(installation.result(cx))?;
+        let registered = ready!(cx.request(&mut registering, || requests::participant(&command)))??;
+        Poll::Ready(Ok(describe(cx, &registered)))
+    }))
 }
 
 /// Describes an open transaction or saga of a participant. It would never learn the outcome after its
@@ -224,32 +242,29 @@ fn unfinished_work(
     let (id, name) = (external.id, external.name.clone());
     // The client's own last commit may still wait for its acknowledgements.
     let has_no_commit = move |cx: &Context<'_, '_>| Ok(!cx.state().keyspaces().is_in_transaction(id)?);
-    let commits = Wait::until(cx.now + REMOVAL_WAIT, REMOVAL_POLL, has_no_commit);
-    commits.then(|cx, ()| listing(cx))?.then(move |cx, listing| {
-        if let Some(open) =
-            listing.transactions.iter().find(|it| it.is_open() && it.participants.contains(&name))
-        {
-            return done(Some(format!(
-                "{name} takes part in the transaction {}: wait until it has ended",
-                open.txn
-            )));
+    let mut commits = Wait::until(cx.now + REMOVAL_WAIT, REMOVAL_POLL, has_no_commit);
+    let mut transactions = None;
+    let mut stats = None;
+    let mut prepared = None;
+    Ok(Wait::new(move |cx| {
+        ready!(commits.result(cx))?;
+        let listing = ready!(begun(&mut transactions, || listing(cx))?.result(cx))?;
+        let mut open = listing.transactions.iter().filter(|it| it.is_open());
+        if let Some(txn) = open.find(|it| it.participants.contains(&name)).map(|it| it.txn) {
+            let why = format!("{name} takes part in the transaction {txn}: wait until it has ended");
+            return Poll::Ready(Ok(Some(why)));
         }
 
-        cx.coordinate(requests::stats(true)).then(move |cx, stats| {
-            match stats?
-                .services
-                .iter()
-                .find(|(service, _)| *service == name)
-                .map_or(0, |(_, load)| load.sagas)
-            {
-                0 => prepared_work(cx, external, force),
-                sagas => done(Some(format!(
-                    "{name} takes part in {sagas} unfinished sagas: wait until they have ended, or cancel \
-                     them. `synod saga list --state open --service {name}` shows them"
-                ))),
-            }
-        })
-    })
+        let stats = begun(&mut stats, || cx.coordinate(requests::stats(true)).map(|_, stats| Ok(stats?)))?;
+        let service = ready!(stats.result(cx))?.services.iter().find(|(service, _)| *service == name);
+        match service.map_or(0, |(_, load)| load.sagas) {
+            0 => begun(&mut prepared, || prepared_work(cx, external.clone(), force))?.poll(cx),
+            sagas => Poll::Ready(Ok(Some(format!(
+                "{name} takes part in {sagas} unfinished sagas: wait until they have ended, or cancel them. \
+                 `synod saga list --state open --service {name}` shows them"
+            )))),
+        }
+    }))
 }
 
 /// Asks the participant itself. With `force`, one that cannot be asked counts as having nothing prepared.

@@ -6,6 +6,7 @@ use crate::member::transactions::{ParticipantQuery, QueryError, registration, se
 use crate::member::{self, Notice};
 use bytes::Bytes;
 use serde_json::Value;
+use std::mem;
 use std::time::Duration;
 use synod_api::participants::Registration;
 use synod_api::transactions::{
@@ -186,21 +187,21 @@ routes!(
 
 /// Lists the transactions of the coordinator, the keyspaces and the databases. The state must be fresh.
 pub(super) fn listing(cx: &mut Context<'_, '_>) -> Handled<Listing> {
-    cx.coordinate(requests::list_transactions()).then(|cx, response| {
-        let mut listing = response?;
-        cx.ask_participant(ParticipantQuery::InspectDatabases).then(|cx, databases| {
-            for (id, state) in databases {
-                match state {
-                    Ok(state) => listing.add_database(cx.now, id, state),
-                    Err(why) => listing.add_unreachable(id, why),
-                }
+    let mut listing = cx.coordinate(requests::list_transactions()).map(|_, listing| Ok(listing?))?;
+    let mut databases = None;
+    Ok(Wait::new(move |cx| {
+        let listing = ready!(listing.result(cx))?;
+        let databases =
+            databases.get_or_insert_with(|| cx.ask_participant(ParticipantQuery::InspectDatabases));
+        for (id, state) in mem::take(ready!(databases.result(cx))?) {
+            match state {
+                Ok(state) => listing.add_database(cx.now, id, state),
+                Err(why) => listing.add_unreachable(id, why),
             }
-            Ok(Wait::new(move |cx| {
-                ready!(cx.without_waiting(|cx| listing.add_contacts(cx.state().keyspaces())));
-                Poll::Ready(Ok(listing.finish()))
-            }))
-        })
-    })
+        }
+        ready!(cx.without_waiting(|cx| listing.add_contacts(cx.state().keyspaces())));
+        Poll::Ready(Ok(listing.finish()))
+    }))
 }
 
 /// Parses a version.
@@ -250,10 +251,12 @@ fn parse_work(cx: &Context<'_, '_>, participant: &str, work: &[Value]) -> Result
 
 fn decide(cx: &mut Context<'_, '_>, txn: TxnId, participant: &str, decision: Decision) -> Handled<()> {
     let request = requests::resolve(txn, participant.to_owned(), decision);
-    cx.coordinate(request).then(move |cx, response| match response? {
-        None => done(()),
-        Some(external) => decide_externally(cx, txn, external, decision),
-    })
+    let mut resolution = cx.coordinate(request);
+    let mut execution = None;
+    Ok(Wait::new(move |cx| {
+        let Some(external) = ready!(resolution.result(cx))?.clone()? else { return Poll::Ready(Ok(())) };
+        begun(&mut execution, || decide_externally(cx, txn, external, decision))?.poll(cx)
+    }))
 }
 
 fn decide_externally(

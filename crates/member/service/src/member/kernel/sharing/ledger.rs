@@ -11,10 +11,12 @@
 mod holders;
 mod stalls;
 mod surplus;
+mod tab;
 #[cfg(test)]
 mod tests;
 
 pub use stalls::PATIENCE;
+pub use tab::{Change, Tab};
 
 use super::{Account, Client, Host, Share, has_room};
 use crate::member::ConnectionId;

@@ -19,7 +19,7 @@ mod waiting;
 mod window;
 
 pub use account::{Account, Client, Host, Share};
-pub use ledger::{Ledger, PATIENCE, Resource, Shortage};
+pub use ledger::{Change, Ledger, PATIENCE, Resource, Shortage, Tab};
 pub use queue::FairQueue;
 pub use rule::has_room;
 pub use window::COMMAND_WORK;

@@ -92,9 +92,13 @@ impl Window {
         }
     }
 
+    pub(crate) fn has_room(&self) -> bool {
+        self.used < self.size && self.turns.is_empty()
+    }
+
     /// Returns the command if it may be proposed at once. Otherwise it waits.
     pub(crate) fn offer(&mut self, account: &Account, task: TaskId, proposal: Proposal) -> Option<Proposal> {
-        if self.used < self.size && self.turns.is_empty() {
+        if self.has_room() {
             return Some(self.admit(proposal));
         }
         self.waiting.entry(task).or_default().push_back(proposal);

@@ -17,7 +17,7 @@ impl Tasks {
                         Some(request) => out.requests.push((proposal.ticket, request)),
                         None => {
                             self.close_ticket(proposal.ticket);
-                            self.deliver(id, Priority::Urgent, |task| task.has_window_turn = true);
+                            self.deliver(id, Priority::Urgent, |task| task.granted.has_window_turn = true);
                         }
                     }
                 }
@@ -36,7 +36,7 @@ impl Tasks {
     }
 
     /// Refuses the waiting commands of a task that has ended.
-    pub(super) fn refuse_all(&mut self, id: TaskId) {
+    pub(crate) fn refuse_all(&mut self, id: TaskId) {
         while let Some(unwanted) = self.window.take(id) {
             self.refuse(unwanted.ticket);
         }

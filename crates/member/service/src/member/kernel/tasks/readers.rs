@@ -1,6 +1,7 @@
 //! The turns on the host's [reader threads](crate::member::reads).
 
 use super::POLL_WORK;
+use crate::member::kernel::tickets::Completion;
 use crate::member::sharing::{Account, FairQueue};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +16,13 @@ pub(super) struct Readers {
     /// Each step with its account and its beginning.
     running: BTreeMap<Ticket, (Account, Time)>,
     running_max: usize,
+    /// Results of steps that wait for the next run, because only a run knows the time.
+    pub ended: Vec<Completion>,
 }
 
 impl Readers {
     pub(super) fn new(running_max: usize) -> Readers {
-        Readers { waiting: FairQueue::default(), running: BTreeMap::new(), running_max }
+        Readers { waiting: FairQueue::default(), running: BTreeMap::new(), running_max, ended: Vec::new() }
     }
 
     pub(super) fn threads(&self) -> usize {
@@ -37,9 +40,13 @@ impl Readers {
         self.running.insert(ticket, (account.clone(), now));
     }
 
-    /// Frees the thread that a ticket occupies, and returns the work of its step. Other tickets have none.
+    pub(super) fn is_running(&self, ticket: Ticket) -> bool {
+        self.running.contains_key(&ticket)
+    }
+
+    /// Frees the thread that a ticket occupies, and returns the work of its step.
     pub(super) fn end(&mut self, now: Time, ticket: Ticket) -> Duration {
-        let Some((account, begun)) = self.running.remove(&ticket) else { return Duration::ZERO };
+        let (account, begun) = self.running.remove(&ticket).expect("a step ends once");
         let work = now.since(begun).max(POLL_WORK);
         self.waiting.charge(&account, work.saturating_sub(READ_WORK));
         work

@@ -46,15 +46,22 @@ pub(super) fn next_page(cx: &mut Context<'_, '_>, target: Target, list: List) ->
     };
 
     let watched = changes::watched(cx, &target, Keys::Prefix(&list.prefix), since)?;
-    changes::wait_for(cx, &target, watched)?.then(move |cx, may_have_changed| {
-        // Across groups, each read is the complete list, which an idle client must not get again and again.
-        let is_divided = cx.state().keyspaces().is_divided(target.space.id);
-        if is_divided && !may_have_changed && changes::duration(cx)? >= REPORT_TIME {
-            let next = to_text(&complete.to_bytes());
-            return done(KeyChanges { reset: false, keys: Vec::new(), more: false, next, session: None });
-        }
-        read_or_reset(cx, target, list, Some(complete))
-    })
+    let mut change = changes::wait_for(cx, &target, watched)?;
+    let mut page = None;
+    Ok(Wait::new(move |cx| {
+        let may_have_changed = *ready!(change.result(cx))?;
+        let begin = || {
+            // Across groups, each read is the complete list, which an idle client must not get again and
+            // again.
+            let is_divided = cx.state().keyspaces().is_divided(target.space.id);
+            if is_divided && !may_have_changed && changes::duration(cx)? >= REPORT_TIME {
+                let next = to_text(&complete.to_bytes());
+                return done(KeyChanges { reset: false, keys: Vec::new(), more: false, next, session: None });
+            }
+            read_or_reset(cx, target.clone(), list.clone(), Some(complete.clone()))
+        };
+        begun(&mut page, begin)?.poll(cx)
+    }))
 }
 
 fn read_or_reset(

@@ -4,6 +4,7 @@ use super::super::prelude::*;
 use super::super::{keyspaces, transactions};
 use super::{AT, Change, KeyWrite, List, Target, continue_session, only_registers, session_token};
 use crate::member::groups::EventualRead;
+use crate::member::http::context::response_memory;
 use crate::member::http::error::behind;
 use crate::member::session::{catch_up, ensure_seal, seal};
 use bytes::Bytes;
@@ -100,8 +101,14 @@ pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyW
     cx.require_leader()?;
     cx.require_fresh_state()?;
 
-    open_session(cx, space.clone(), space.model)?
-        .then(move |cx, session| run(cx, transaction, session, written, has_version))
+    let mut session = open_session(cx, space.clone(), space.model)?;
+    let mut transaction = Some(transaction);
+    let mut running = None;
+    Ok(Wait::new(move |cx| {
+        let session = *ready!(session.result(cx))?;
+        let begin = || run(cx, transaction.take().expect("it begins once"), session, written, has_version);
+        begun(&mut running, begin)?.poll(cx)
+    }))
 }
 
 fn run(
@@ -130,19 +137,22 @@ fn run(
 
 pub(super) fn read_keys(
     cx: &mut Context<'_, '_>,
-    Target { space, level }: Target,
+    target: Target,
     keys: Keys,
     at: Option<Version>,
 ) -> Handled<Snapshot> {
-    open_session(cx, space.clone(), level)?.then(move |cx, session| {
-        if !cx.state().keyspaces().is_divided(space.id) {
-            return read_locally(cx, Target { space, level }, session, keys, at);
+    let mut session = open_session(cx, target.space.clone(), target.level)?;
+    let mut reading = None;
+    Ok(Wait::new(move |cx| {
+        let session = *ready!(session.result(cx))?;
+        let is_divided = cx.state().keyspaces().is_divided(target.space.id);
+        if reading.is_none() && is_divided && matches!(keys, Keys::Page { .. }) {
+            // The size of a page is not known until other groups have sent it.
+            ready!(cx.declare(response_memory(RANGES_PAGE_BYTES)));
         }
-        // The size of a page is not known until other groups have sent it.
-        let bytes = if matches!(keys, Keys::Page { .. }) { RANGES_PAGE_BYTES } else { 0 };
-        Wait::new(move |cx| cx.hold_response(bytes).map(Ok))
-            .then(move |cx, ()| read_ranges(cx, Target { space, level }, session, keys, at))
-    })
+        let read = if is_divided { read_ranges } else { read_locally };
+        begun(&mut reading, || read(cx, target.clone(), session, keys.clone(), at))?.poll(cx)
+    }))
 }
 
 fn read_locally(
@@ -160,7 +170,7 @@ fn read_locally(
     let mut bytes = 0;
     Ok(Wait::new(move |cx| {
         loop {
-            ready!(cx.hold_response(bytes));
+            ready!(cx.declare(response_memory(bytes)));
             let progress =
                 cx.without_waiting(|cx| read.poll(cx.now, cx.replica.applied(), cx.state().keyspaces()));
             match ready!(progress).map_err(|error| read_failure(&space, error))? {
@@ -173,7 +183,7 @@ fn read_locally(
                 Progress::Done { pairs, index, version } => {
                     // Without room, the pairs are dropped, and read again later.
                     bytes = pairs.iter().map(size_of_pair).sum();
-                    ready!(cx.hold_response(bytes));
+                    ready!(cx.declare(response_memory(bytes)));
                     return Poll::Ready(Ok(Snapshot {
                         pairs,
                         may_continue: false,

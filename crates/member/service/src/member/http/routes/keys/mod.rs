@@ -86,14 +86,20 @@ routes!(
         let key = checked_key(cx, cx.request.bytes(&KEY))?;
         let kind = target.kind(cx)?.unwrap_or(Kind::Register);
 
-        let read = changes::wait(cx, &target, Keys::One(&key))?.then(move |cx, ()| {
-            target.maybe_observe(cx, || KeyOperation::Read(kind, key.clone()));
-            match target.space.model.is_on_log() {
-                true => log::read(cx, target, key),
-                false => weak::read(cx, &target, kind, key),
-            }
-        });
-        read?.map(|cx, read| permit_read(cx).map(|()| read))
+        let mut change = changes::wait(cx, &target, Keys::One(&key))?;
+        let mut reading = None;
+        Ok(Wait::new(move |cx| {
+            ready!(change.result(cx))?;
+            let begin = || {
+                target.maybe_observe(cx, || KeyOperation::Read(kind, key.clone()));
+                match target.space.model.is_on_log() {
+                    true => log::read(cx, target.clone(), key.clone()),
+                    false => weak::read(cx, &target, kind, key.clone()),
+                }
+            };
+            let read = ready!(begun(&mut reading, begin)?.poll(cx))?;
+            Poll::Ready(permit_read(cx).map(|()| read))
+        }))
     }
 
     /// Write a key
@@ -182,13 +188,15 @@ routes!(
         permit_read(cx)?;
         let target = Target::of(cx)?;
         let list = List::of(cx, &target)?;
-        let page = changes::wait(cx, &target, Keys::Prefix(&list.prefix))?.then(move |cx, ()| {
-            match target.space.model.is_on_log() {
-                true => log::list(cx, target, list),
-                false => weak::list(cx, target, list),
-            }
-        });
-        page?.map(|cx, page| permit_read(cx).map(|()| page))
+        let read = if target.space.model.is_on_log() { log::list } else { weak::list };
+
+        let mut change = changes::wait(cx, &target, Keys::Prefix(&list.prefix))?;
+        let mut reading = None;
+        Ok(Wait::new(move |cx| {
+            ready!(change.result(cx))?;
+            let page = ready!(begun(&mut reading, || read(cx, target.clone(), list.clone()))?.poll(cx))?;
+            Poll::Ready(permit_read(cx).map(|()| page))
+        }))
     }
 
     /// Follow the changes of keys

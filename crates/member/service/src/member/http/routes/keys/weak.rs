@@ -79,12 +79,19 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
     let after = after.max(list.kind.map(|kind| Name { kind, key: list.start_after.clone() }));
 
     // The first barrier waits for the session, and the second one's token covers everything that is listed.
-    ask(cx, &target.space, session.barrier())?.then(move |cx, caught_up| {
-        caught_up?;
-        let page = page(&list, target.level, store(cx, &target.space)?, after.as_ref());
-        ask(cx, &target.space, session.barrier())?
-            .map(move |cx, covered| Ok(KeyPage { session: session.next(cx, covered?.token), ..page }))
-    })
+    let mut caught_up = ask(cx, &target.space, session.barrier())?.map(|_, response| Ok(response?))?;
+    let mut listed = None;
+    let mut covered = None;
+    Ok(Wait::new(move |cx| {
+        ready!(caught_up.result(cx))?;
+        let begin = || {
+            listed = Some(page(&list, target.level, store(cx, &target.space)?, after.as_ref()));
+            ask(cx, &target.space, session.barrier())
+        };
+        let token = ready!(begun(&mut covered, begin)?.poll(cx))??.token;
+        let page = listed.take().expect("it precedes the second barrier");
+        Poll::Ready(Ok(KeyPage { session: session.next(cx, token), ..page }))
+    }))
 }
 
 pub(super) fn write(cx: &mut Context<'_, '_>, target: Target, writes: &[KeyWrite]) -> Handled<Written> {

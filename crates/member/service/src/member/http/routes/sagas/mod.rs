@@ -101,8 +101,11 @@ routes!(
         let has_ended = move |cx: &Context<'_, '_>| {
             Ok(cx.state().keyspaces().saga_below(SagaId(id.0 + 1), true)? != Some(id))
         };
-        Wait::until(cx.end_of_wait(wait), WAIT_POLL, has_ended)
-            .then_read(move |cx| Ok(status::in_full(cx, id)?))
+        let mut end = Wait::until(cx.end_of_wait(wait), WAIT_POLL, has_ended);
+        Ok(Wait::new(move |cx| {
+            ready!(end.result(cx))?;
+            cx.read(|cx| Ok(status::in_full(cx, id)?))
+        }))
     }
 
     /// List sagas
