@@ -2,7 +2,7 @@
 
 use super::{Cluster, situations};
 use crate::engine::queue::Due;
-use crate::script::Delay;
+use crate::script::{Delay, Script};
 use std::collections::BTreeMap;
 use std::mem;
 use synod_service::member::etcd::{Batches, Outcome, Waiting};
@@ -22,14 +22,16 @@ pub(super) struct Worker {
 
 impl Cluster<'_> {
     /// Passes a new call to its member. A server sends a small request alone if it is idle, so half of them
-    /// go that way. So do all in a script with a fixed latency, whose timing must be exact.
+    /// go that way. So do all in a script with a fixed latency or without random clients, whose timing must be
+    /// exact.
     pub(super) fn send_call(&mut self, machine: u8, id: TaskId, caller: Caller, request: Request) {
         let Some(services) = &mut self.nodes[usize::from(machine)].services else { return };
         let request = match request {
             Request::Etcd(call) => call.prepared(&services.member.config().etcd.limits),
             request => return self.tell(machine, Input::Call { id, caller, request }),
         };
-        let is_exact = matches!(self.run.script.latency, Delay::Fixed(_));
+        let Script { latency, clients, apis, .. } = &self.run.script;
+        let is_exact = matches!(latency, Delay::Fixed(_)) || clients.is_none() && apis.is_empty();
         if !request.is_small() || is_exact || services.rng.chance(1, 2) {
             return self.tell(machine, Input::Call { id, caller, request: Request::Etcd(request) });
         }
