@@ -165,18 +165,22 @@ fn neither_does_a_read_of_hundreds_of_scattered_keys() {
 #[test]
 fn fetching_the_key_of_a_write_notices_a_miss_and_does_not_wait() {
     let client = on_engine(StateOptions { cache_bytes: 0, ..StateOptions::default() });
-    client.put("k", "1").unwrap();
+    // More than the engine remembers of its latest writes.
+    let keys = Vec::from_iter((0..200).map(|number| format!("k{number}")));
+    keys.iter().for_each(|key| client.put(key, "1").unwrap());
     store_all(&client);
     let files = Arc::clone(&client.host().files);
     files.drop_caches();
-    let command = synod_etcd::Command::Put(put("k", "2")).encode();
-    let misses = || client.host().cluster.replica(0).machine().prefetch(command.clone());
+    let misses = |key: &String| {
+        let command = synod_etcd::Command::Put(put(key, "2")).encode();
+        client.host().cluster.replica(0).machine().prefetch(command)
+    };
 
     let before = files.disk_reads();
-    assert!(misses());
+    assert!(keys.iter().any(misses));
     assert_eq!(files.disk_reads(), before);
-    assert_eq!(client.get("k"), Ok(Some("1".to_owned())));
-    assert!(!misses());
+    keys.iter().for_each(|key| assert_eq!(client.get(key), Ok(Some("1".to_owned()))));
+    assert!(!keys.iter().any(misses));
 }
 
 fn on_engine(options: StateOptions) -> Client {

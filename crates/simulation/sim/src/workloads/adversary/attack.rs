@@ -229,8 +229,9 @@ impl Attack {
             Overtaker::Probe => (Kind::Probe, self.user, 0),
         };
         let connection = self.connect(cluster, host, 0, None);
-        let call =
-            kind.call(OVERTAKER, false).send(cluster, self.member, self.setting.caller(connection, user));
+        // It must arrive while the backlog exists, so it cannot wait for its worker's next batch.
+        let call = kind.call(OVERTAKER, false).alone();
+        let call = call.send(cluster, self.member, self.setting.caller(connection, user));
         self.overtaker = Some((call, overtaker));
     }
 

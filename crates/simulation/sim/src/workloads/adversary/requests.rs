@@ -171,6 +171,14 @@ impl Call {
         call
     }
 
+    /// Lets the request reach the member at once, because a batch takes none that needs a leader.
+    pub(super) fn alone(mut self) -> Call {
+        if let member::Request::Etcd(request) = &mut self.request {
+            request.needs_leader = true;
+        }
+        self
+    }
+
     fn new(request: member::Request) -> Call {
         Call { request, frames: Vec::new(), bytes: 0 }
     }
