@@ -397,7 +397,7 @@ impl Tasks {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.urgent.is_empty() || !self.turns.is_empty() || !self.deferred.is_empty();
         let times = [
-            (has_work || self.readers.has_turn()).then_some(Time::ZERO),
+            (has_work || self.readers.has_turn() || !self.readers.ended.is_empty()).then_some(Time::ZERO),
             (!self.long_steps.is_empty()).then_some(self.pauses_until),
             self.waits.deadline(),
             self.room_waiters.deadline(),
