@@ -22,8 +22,8 @@ pub(super) struct Worker {
 
 impl Cluster<'_> {
     /// Passes a new call to its member. A server sends a small request alone if it is idle, so half of them
-    /// go that way. So do all in a script with a fixed latency or without random clients, whose timing must be
-    /// exact.
+    /// go that way. So do all in a script with a fixed latency or without random clients, whose timing must
+    /// be exact.
     pub(super) fn send_call(&mut self, machine: u8, id: TaskId, caller: Caller, request: Request) {
         let Some(services) = &mut self.nodes[usize::from(machine)].services else { return };
         let request = match request {

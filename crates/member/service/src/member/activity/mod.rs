@@ -1,7 +1,8 @@
 //! Statistics about the requests of all APIs: totals, the busiest clients and keys, and slow requests.
 //!
 //! Each call has a `Trace`, which observes it from the outside, so the services need no code for this. The
-//! exceptions are the calls with several requests: a batch, and a connection of ZooKeeper. Values are never recorded.
+//! exceptions are the calls with several requests: a batch, and a connection of ZooKeeper. Values are
+//! never recorded.
 
 mod operation;
 mod ranking;
