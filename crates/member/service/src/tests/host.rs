@@ -113,6 +113,7 @@ impl Host {
                 now: Time::ZERO,
                 rng: Rng::new(7),
                 room_bytes: usize::MAX,
+                held: BTreeMap::new(),
                 weak: Vec::new(),
                 running: 0,
                 has_room_for_watcher: true,
@@ -311,10 +312,11 @@ impl Host {
     }
 }
 
-/// An environment that counts no memory.
+/// An environment that counts only the working memory of calls.
 pub(super) struct Roomy {
-    /// Size of the largest response that has room.
+    /// Size of the largest response that has room while no call holds memory.
     pub(super) room_bytes: usize,
+    held: BTreeMap<TaskId, usize>,
     /// The files of each member's weak keyspaces, if they have any.
     pub(super) weak: Vec<MemoryFiles>,
     /// The member that runs.
@@ -365,7 +367,12 @@ impl Environment for Roomy {
     }
 
     fn has_room(&self, _: ConnectionId, bytes: usize) -> bool {
-        bytes <= self.room_bytes
+        bytes.saturating_add(self.held.values().sum()) <= self.room_bytes
+    }
+
+    fn hold(&mut self, _: ConnectionId, call: TaskId, bytes: usize) {
+        self.held.insert(call, bytes);
+        self.held.retain(|_, bytes| *bytes > 0);
     }
 
     fn has_room_for_watcher(&self, _: ConnectionId) -> bool {

@@ -80,6 +80,14 @@ fn a_watcher_without_memory_is_refused_and_the_others_of_its_stream_continue() {
 }
 
 #[test]
+fn a_watcher_catches_up_with_room_for_only_one_read_of_the_history() {
+    let client = Client::of(Host::new(1));
+    client.put("k", "old").unwrap();
+    client.host().environment.room_bytes = 5 << 20;
+    assert_eq!(watch(&client, 1, |_| ()).next_value(), "old");
+}
+
+#[test]
 fn watches_that_reach_the_deadline_of_their_client_are_no_failures() {
     const SECOND: Duration = Duration::from_secs(1);
     let client = Client::of(Host::with(1, |config| config.diagnosis_interval = Some(SECOND)));

@@ -84,20 +84,14 @@ impl ServiceState {
         self.watches.next_woken()
     }
 
-    /// Returns the [read](Store::read_history) that a stream needs now. It needs none if the client no longer
-    /// `has_room`, or if a compaction has ended the watcher.
-    pub fn begin_history(
-        &mut self,
-        stream: StreamId,
-        store: &Store<SharedMap>,
-        has_room: bool,
-    ) -> Option<HistoryRead> {
+    /// Returns the [read](Store::read_history) that a stream needs now. It needs none if a compaction has
+    /// ended the watcher.
+    pub fn begin_history(&mut self, stream: StreamId, store: &Store<SharedMap>) -> Option<HistoryRead> {
         let stops_at_large = self.watches.sets.get(&stream)?.takes_pieces;
         let (watchers, id, history) = self.watches.reading(stream)?;
-        *history = match has_room.then(|| watchers.poll(id, store.compacted_revision())) {
-            Some(Next::History(read)) => return Some(HistoryRead { stops_at_large, ..read }),
-            Some(Next::Ready(watched)) => History::Found(Ok(watched)),
-            None => History::Idle,
+        *history = match watchers.poll(id, store.compacted_revision()) {
+            Next::History(read) => return Some(HistoryRead { stops_at_large, ..read }),
+            Next::Ready(watched) => History::Found(Ok(watched)),
         };
         None
     }

@@ -142,12 +142,12 @@ impl PastRead {
 }
 
 impl HistoryRead {
-    /// Reads one batch of the history for a stream. A read begins only if the client `has_room`.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId, has_room: bool) -> Poll<()> {
+    /// Reads one batch of the history for a stream.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId) -> Poll<()> {
         ready!(cx.declare(Memory::Working(PART_BYTES)));
         let step = self.0.step(cx, |cx, ()| {
             let store = cx.replica.machine().store();
-            let read = cx.services.etcd.state.begin_history(stream, store, has_room).ok_or(())?;
+            let read = cx.services.etcd.state.begin_history(stream, store).ok_or(())?;
             let view = store.view();
             let entries_max = cx.config.etcd.part_entries;
             Ok::<_, ()>(move |(): &mut ()| view.read_history(read, entries_max))

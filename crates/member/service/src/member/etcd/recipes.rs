@@ -289,7 +289,7 @@ impl Watching {
     fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId) -> Poll<Result<Option<Vec<Event>>, Refusal>> {
         loop {
             if let Some(read) = &mut self.history {
-                ready!(read.poll(cx, stream, true));
+                ready!(read.poll(cx, stream));
                 self.history = None;
             }
             match with_service(cx, |service| service.changes(stream))? {

@@ -183,8 +183,7 @@ impl Watchers {
     }
 
     fn continue_history(&mut self, cx: &mut Context<'_>) {
-        if self.history == History::Reading && self.read.poll(cx, self.stream.id(), cx.has_room()).is_ready()
-        {
+        if self.history == History::Reading && self.read.poll(cx, self.stream.id()).is_ready() {
             self.history = History::Found;
         }
     }

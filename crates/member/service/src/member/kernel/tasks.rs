@@ -481,7 +481,7 @@ impl Tasks {
         // Such a turn is short, and keeps a thread busy for much longer.
         if self.readers.has_turn() && self.run.reader_turns < self.readers.threads() {
             self.run.reader_turns += 1;
-            return self.readers.waiting.pop().map(|(account, id)| (id, Turn::Reader(account)));
+            return self.readers.next_turn().map(|(account, id)| (id, Turn::Reader(account)));
         }
         if self.run.work < self.run_work_max
             && let Some((account, id)) = self.turns.pop()
@@ -577,6 +577,18 @@ mod tests {
         tasks.readers.waiting.push(&slow.account, TaskId(1));
         tasks.readers.waiting.push(&other.account, TaskId(2));
         assert_eq!(tasks.readers.waiting.pop().map(|(_, id)| id), Some(TaskId(2)));
+    }
+
+    #[test]
+    fn turns_on_a_reader_thread_that_begin_no_step_starve_nobody() {
+        let mut readers = Readers::new(1);
+        let [idle, other] = [1, 2].map(|id| Account { connection: ConnectionId(id), ..Account::default() });
+        readers.waiting.push(&idle, TaskId(1));
+        readers.waiting.push(&other, TaskId(2));
+        assert_eq!(readers.next_turn(), Some((idle.clone(), TaskId(1))));
+
+        readers.waiting.push(&idle, TaskId(1));
+        assert_eq!(readers.next_turn(), Some((other, TaskId(2))));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The turns on the host's [reader threads](crate::member::reads).
 
 use super::POLL_WORK;
+use crate::member::TaskId;
 use crate::member::kernel::tickets::Completion;
 use crate::member::sharing::{Account, FairQueue};
 use std::collections::BTreeMap;
@@ -8,7 +9,8 @@ use std::time::Duration;
 use synod_protocols::Time;
 use synod_protocols::log::Ticket;
 
-/// Charge for a step on a reader thread in advance, so that one client does not get all free threads.
+/// Charge for a turn in advance, so that one client does not get all free threads. It also applies to a turn
+/// that begins no step, because a task could otherwise take such turns for ever.
 const READ_WORK: Duration = Duration::from_micros(100);
 
 pub(super) struct Readers {
@@ -34,9 +36,15 @@ impl Readers {
         !self.waiting.is_empty() && self.running.len() < self.running_max
     }
 
+    /// Takes the next task that waits.
+    pub(super) fn next_turn(&mut self) -> Option<(Account, TaskId)> {
+        let (account, task) = self.waiting.pop()?;
+        self.waiting.charge(&account, READ_WORK);
+        Some((account, task))
+    }
+
     /// Occupies a thread.
     pub(super) fn begin(&mut self, now: Time, ticket: Ticket, account: &Account) {
-        self.waiting.charge(account, READ_WORK);
         self.running.insert(ticket, (account.clone(), now));
     }
 
