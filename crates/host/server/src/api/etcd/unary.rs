@@ -1,8 +1,8 @@
 //! Calls with one request and one response, which may be sent in parts.
 //!
 //! Small requests share the calls of their [`Batches`], and their keys are read on this thread. They have no
-//! task, and neither has another put or range: the handle keeps it until its response. Other calls may wait
-//! for long, so a task notices if their client leaves.
+//! task, and neither has another put or get: the handle keeps it until its response. Lists and other calls
+//! may wait for long, so a task notices if their client leaves.
 
 use super::{Received, Writer, admit_large, caller_of, within};
 use crate::handle::{Call, Handle};
@@ -57,7 +57,7 @@ fn begin_small(handle: &Handle, mut batches: Batches<Responder>) {
 
 fn begin_alone(handle: &Handle, caller: member::Caller, request: Request, responder: Responder) {
     let deadline = caller.deadline;
-    if QUICK.contains(&request.rpc.route.name) {
+    if QUICK.contains(&request.rpc.route.name) && !request.is_list() {
         handle.submit(caller, member::Request::Etcd(request), move |output, call| {
             match Received::from(output) {
                 Received { response, is_last: true } => respond(responder, response),

@@ -40,6 +40,11 @@ impl Request {
         self.kind().is_some()
     }
 
+    /// True if it may read several keys with one range.
+    pub fn is_list(&self) -> bool {
+        self.range().is_some_and(|range| !range.range_end.is_empty())
+    }
+
     fn kind(&self) -> Option<Kind> {
         if self.session.is_some() || self.sequencer.is_some() || self.needs_leader {
             return None;

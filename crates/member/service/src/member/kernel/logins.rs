@@ -11,11 +11,11 @@
 
 pub(crate) mod agents;
 
-use super::sharing::{Account, Client, FairQueue, Host, QUANTUM, Share};
+use super::sharing::{Account, Client, FairQueue, Host, QUANTUM, RecentHosts, Share};
 use super::standing::{self, RefreshUsers};
 use super::tasks::{Priority, Tasks};
 use super::{Caller, Completion, Context, Effect, EffectTicket, Rejection, TaskId, Ticket, session};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_auth::{
@@ -27,9 +27,6 @@ use synod_protocols::Time;
 use synod_protocols::log::{self, Index};
 use synod_replica::ClientError;
 
-/// Maximum number of hosts that are remembered for each user, and of those that have failed. The oldest one
-/// is forgotten then.
-const HOSTS_MAX: usize = 4_096;
 /// Maximum number of users whose hosts are remembered.
 const USERS_MAX: usize = 1_024;
 /// Number of cached passwords that cost as much as one hash.
@@ -48,9 +45,9 @@ pub(crate) struct Logins {
     /// This group's keys, and the secret from which they were derived.
     issuer: Option<([u64; 2], Issuer)>,
     /// For each user, the hosts whose last password was right.
-    returning: BTreeMap<String, Hosts>,
+    returning: BTreeMap<String, RecentHosts>,
     /// The hosts that have sent a wrong password.
-    failed: Hosts,
+    failed: RecentHosts,
     /// The earliest time of the next logout or password change, for the users who have had one recently.
     next_changes: BTreeMap<String, Time>,
 
@@ -62,13 +59,6 @@ pub(crate) struct Logins {
     /// The tasks in `queue` that have not left.
     waiting: BTreeSet<TaskId>,
     queue: FairQueue,
-}
-
-/// The most recently added hosts.
-#[derive(Default)]
-struct Hosts {
-    members: BTreeSet<Host>,
-    order: VecDeque<Host>,
 }
 
 struct Comparison {
@@ -92,9 +82,9 @@ impl Logins {
                 if self.returning.len() >= USERS_MAX {
                     self.returning.pop_first();
                 }
-                self.returning.entry(user).or_default().insert(host);
+                self.returning.entry(user).or_default().insert(host, ());
             }
-            (Some(wrong), _) => self.failed.insert(wrong.host),
+            (Some(wrong), _) => self.failed.insert(wrong.host, ()),
             (None, _) => {}
         }
         self.grant(tasks);
@@ -136,8 +126,8 @@ impl Logins {
     fn account(&self, caller: &Caller, user: &str, users: &Auth) -> Account {
         let host = caller.host();
         let share = match self.returning.get(user) {
-            Some(hosts) if hosts.members.contains(&host) => Share::Renewal,
-            _ if self.failed.members.contains(&host) => Share::Stranger,
+            Some(hosts) if hosts.get(host).is_some() => Share::Renewal,
+            _ if self.failed.get(host).is_some() => Share::Stranger,
             _ => Share::Ordinary,
         };
         let name = if users.password_hash(user).is_some() { user } else { "" };
@@ -153,28 +143,11 @@ impl Logins {
     ) -> Option<u64> {
         let cached = valid.find(|it| self.passwords.contains(password, it.hash));
         match self.returning.get_mut(user) {
-            Some(hosts) if cached.is_some() => hosts.insert(host),
+            Some(hosts) if cached.is_some() => hosts.insert(host, ()),
             Some(hosts) => hosts.remove(host),
             None => {}
         }
         cached.map(|it| it.revision)
-    }
-}
-
-impl Hosts {
-    fn insert(&mut self, host: Host) {
-        if self.members.insert(host) {
-            self.order.push_back(host);
-        }
-        if self.order.len() > HOSTS_MAX {
-            self.remove(self.order[0]);
-        }
-    }
-
-    fn remove(&mut self, host: Host) {
-        if self.members.remove(&host) {
-            self.order.retain(|other| *other != host);
-        }
     }
 }
 

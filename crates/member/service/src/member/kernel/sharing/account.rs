@@ -38,7 +38,9 @@ pub enum Share {
     Administrator,
     /// Messages of other groups.
     Link,
-    /// Everything before a login, while authentication is enabled.
+    /// A front end's work before a login, for a host from which a user has logged in before.
+    Returning,
+    /// Everything else before a login, while authentication is enabled.
     Stranger,
 }
 
@@ -76,7 +78,7 @@ impl Share {
         match self {
             Share::Ordinary | Share::Link => 8,
             Share::Deferred | Share::Renewal | Share::Administrator => 4,
-            Share::Probe | Share::Stranger => 1,
+            Share::Probe | Share::Returning | Share::Stranger => 1,
         }
     }
 }

@@ -18,7 +18,7 @@ mod tests;
 pub use stalls::PATIENCE;
 pub use tab::{Change, Tab};
 
-use super::{Account, Client, Host, Share, has_room};
+use super::{Account, Client, Host, RecentHosts, Share, has_room};
 use crate::member::ConnectionId;
 use holders::{Holders, KNOWN, STRANGERS};
 use std::collections::BTreeMap;
@@ -75,6 +75,8 @@ pub struct Ledger {
     needs_logins: bool,
     connections: BTreeMap<ConnectionId, Connection>,
     holders: Holders,
+    /// The user who has last logged in from each host.
+    returning: RecentHosts<Arc<str>>,
     /// For each resource, the smallest holder that has waited since the last search.
     waiters: [Option<Waiter>; RESOURCES],
     search_at: Time,
@@ -142,6 +144,7 @@ impl Ledger {
             needs_logins: false,
             connections: BTreeMap::new(),
             holders: Holders::new(),
+            returning: RecentHosts::default(),
             waiters: [None; RESOURCES],
             search_at: Time::ZERO,
             closed: Vec::new(),
@@ -202,6 +205,8 @@ impl Ledger {
     /// Moves a connection, with all that it holds, to a user whose login was verified. That waits until the
     /// user has room, because new connections could otherwise bring it any amount of the strangers' memory.
     pub fn log_in(&mut self, id: ConnectionId, user: &Arc<str>) {
+        let Some(connection) = self.connections.get(&id) else { return };
+        self.returning.insert(connection.host, Arc::clone(user));
         self.identify(id, |connection| connection.user = Some(Arc::clone(user)));
     }
 
@@ -223,13 +228,19 @@ impl Ledger {
     }
 
     /// Returns the account that pays for the work of a connection's front end.
+    ///
+    /// Many clients open a connection for each request. So before its login, a connection counts for the last
+    /// user of its host, in a share that other strangers cannot use up.
     pub fn account(&self, id: ConnectionId) -> Account {
-        self.connections.get(&id).map_or_else(Account::default, |connection| Account {
-            share: if connection.is_stranger() { Share::Stranger } else { Share::Ordinary },
-            client: connection.client(),
-            host: connection.host,
-            connection: id,
-        })
+        let Some(connection) = self.connections.get(&id) else { return Account::default() };
+        let (share, client) = if !connection.is_stranger() {
+            (Share::Ordinary, connection.client())
+        } else if let Some(user) = self.returning.get(connection.host).filter(|_| connection.user.is_none()) {
+            (Share::Returning, Client::User(Arc::clone(user)))
+        } else {
+            (Share::Stranger, connection.client())
+        };
+        Account { share, client, host: connection.host, connection: id }
     }
 }
 
@@ -245,6 +256,9 @@ impl Ledger {
     pub fn has_room(&mut self, now: Time, id: ConnectionId, resource: Resource, bytes: u64) -> bool {
         self.retry_move(id);
         let Some(waiter) = self.waiter(id, resource, bytes, 4) else { return true };
+        if !self.connections[&id].is_open() {
+            return false;
+        }
         let smallest = &mut self.waiters[resource as usize];
         *smallest = Some(smallest.map_or(waiter, |other| other.min(waiter)));
 
@@ -283,8 +297,8 @@ impl Ledger {
 impl Ledger {
     /// Returns `None` if the connection may take `bytes` more of so many quarters of the budget.
     fn waiter(&self, id: ConnectionId, resource: Resource, bytes: u64, quarters: u64) -> Option<Waiter> {
-        // The responses for a closed connection are dropped, so they need no room.
-        let connection = self.connections.get(&id).filter(|it| it.is_open())?;
+        // A closed connection waits too, because its calls run until they learn of that.
+        let connection = self.connections.get(&id)?;
         let is_stranger = connection.is_stranger();
         let capacity =
             quarters * resource.budget(self.memory) / 4 / if is_stranger { STRANGER_FRACTION } else { 1 };

@@ -14,6 +14,7 @@
 mod account;
 mod ledger;
 mod queue;
+mod recent_hosts;
 mod rule;
 mod waiting;
 mod window;
@@ -25,6 +26,7 @@ pub use rule::has_room;
 pub use window::COMMAND_WORK;
 
 pub(crate) use queue::QUANTUM;
+pub(crate) use recent_hosts::RecentHosts;
 pub(crate) use waiting::{CHECK_INTERVAL, Place, RoomWaiters};
 pub(crate) use window::{Proposal, Window};
 

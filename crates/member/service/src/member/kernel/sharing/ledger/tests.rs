@@ -233,6 +233,31 @@ fn memory_counts_after_its_connection_has_closed_and_then_nothing_is_left() {
 }
 
 #[test]
+fn the_calls_of_a_closed_connection_stay_within_its_share() {
+    let member = &mut Member::new(10);
+    let left = member.log_in("ann", 1);
+    member.ledger.add(left, Backlog, 1);
+    member.ledger.close(left);
+    assert!((0..100).any(|_| !member.respond(left, 4 * MIB)));
+
+    let modest = member.log_in("bob", 2);
+    assert!(member.respond(modest, 4 * MIB));
+}
+
+#[test]
+fn a_new_connection_from_the_host_of_a_user_does_not_queue_with_other_strangers() {
+    let member = &mut Member::new(10);
+    let earlier = member.log_in("ann", 1);
+    member.ledger.close(earlier);
+
+    let [known, unknown] = [1, 2].map(|host| member.connect(host));
+    let Account { share, client, .. } = member.ledger.account(known);
+    assert_eq!((share, client), (Share::Returning, Client::User("ann".into())));
+    assert!(member.ledger.is_stranger(known));
+    assert_eq!(member.ledger.account(unknown).share, Share::Stranger);
+}
+
+#[test]
 fn new_connections_cannot_bring_a_user_more_than_its_share() {
     let member = &mut Member::new(1_000);
     let upload_and_log_in = |_| {
