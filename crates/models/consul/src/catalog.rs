@@ -41,16 +41,17 @@ impl Draft<'_> {
         self.get(&named(CHECK, node, &[id]))
     }
 
-    /// Returns the checks of a service, or with an empty id those of the node itself.
-    pub(crate) fn checks(&self, node: &str, service: &str) -> Step<Vec<Indexed<Check>>> {
-        let ids = self.list::<String>(&named(SERVICE_CHECK, node, &[service]))?;
-        ids.iter().map(|(_, id)| self.require(&named(CHECK, node, &[id]))).collect()
-    }
-
     /// Returns the checks that decide the health of an instance: those of its node, and then its own.
     pub(crate) fn instance_checks(&self, node: &str, service: &str) -> Step<Vec<Indexed<Check>>> {
-        let mut checks = self.checks(node, "")?;
-        checks.extend(self.checks(node, service)?);
+        let ids_of = |service| self.list::<String>(&named(SERVICE_CHECK, node, &[service]));
+        let mut ids = ids_of("")?;
+        ids.append(&mut ids_of(service)?);
+
+        // A check is large, and a list holds thousands of these vectors.
+        let mut checks = Vec::with_capacity(ids.len());
+        for (_, id) in ids {
+            checks.push(self.require(&named(CHECK, node, &[&id]))?);
+        }
         Ok(checks)
     }
 

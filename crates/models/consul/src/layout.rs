@@ -120,8 +120,9 @@ pub(crate) fn leased(kind: u8, lease: i64) -> Vec<u8> {
 
 /// Returns the key of a node's or service's `name`, followed by ids. It is a prefix of those with more ids.
 pub(crate) fn named(kind: u8, name: &str, ids: &[&str]) -> Vec<u8> {
-    let mut key = keyed(kind, name.to_ascii_lowercase().as_bytes());
-    key.push(0);
+    let mut key = Vec::with_capacity(2 + name.len() + ids.iter().map(|id| id.len() + 1).sum::<usize>());
+    key.push(kind);
+    key.extend(name.bytes().map(|byte| byte.to_ascii_lowercase()).chain([0]));
     for id in ids {
         key.extend(id.bytes().chain([0]));
     }

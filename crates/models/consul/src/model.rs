@@ -142,6 +142,9 @@ impl Consul {
         let Some(ids) = self.instances.since(service, since).filter(|_| since <= self.header.index) else {
             return Ok(None);
         };
+        if ids.len() as u64 > limits.records_max {
+            return Ok(None);
+        }
         let draft = self.draft();
         draft.limit(limits);
         Ok(split(ids.into_iter().map(|id| draft.changed_instance(id)).collect())?.ok())

@@ -6,6 +6,7 @@ use crate::instances::ChangedInstance;
 use crate::records::Row;
 use core::net::IpAddr;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// Estimated memory for an instance in all maps and lists, without its names, in bytes.
@@ -82,15 +83,17 @@ impl Directory {
             ipv4: address(row, "lan_ipv4", IpAddr::is_ipv4),
             ipv6: address(row, "lan_ipv6", IpAddr::is_ipv6),
         });
-        if self.instances.get(&key) == new.as_ref() {
+        let key_bytes = key.0.len() + key.1.len();
+        let entry = self.instances.entry(key);
+        let old = if let Entry::Occupied(entry) = &entry { Some(entry.get()) } else { None };
+        if old == new.as_ref() {
             return;
         }
 
-        let key_bytes = key.0.len() + key.1.len();
         let bytes = |it: &Instance| INSTANCE_BYTES + key_bytes + NAME_COPIES * it.target.name.len();
         let records = Arc::make_mut(&mut self.records);
-        if let Some(old) = self.instances.remove(&key) {
-            self.bytes -= bytes(&old);
+        if let Some(old) = old {
+            self.bytes -= bytes(old);
             self.targets.remove(&mut records.targets, &old.target);
             old.ipv4.iter().for_each(|address| self.ipv4.remove(&mut records.ipv4, address));
             old.ipv6.iter().for_each(|address| self.ipv6.remove(&mut records.ipv6, address));
@@ -100,7 +103,9 @@ impl Directory {
             self.targets.insert(&mut records.targets, &new.target);
             new.ipv4.iter().for_each(|address| self.ipv4.insert(&mut records.ipv4, address));
             new.ipv6.iter().for_each(|address| self.ipv6.insert(&mut records.ipv6, address));
-            self.instances.insert(key, new);
+            entry.insert_entry(new);
+        } else if let Entry::Occupied(entry) = entry {
+            entry.remove();
         }
     }
 }
