@@ -35,7 +35,7 @@ pub use state::{
     Label, Model, MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry,
     Resolution, Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
-pub use state::{ChangedKeys, DEFAULT_NAME, Order, StoredReceipt, Watched, without_credentials};
+pub use state::{ChangedKeys, DEFAULT_NAME, Order, StoredReceipt, TrialPairs, Watched, without_credentials};
 pub use state::{
     Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
 };

@@ -13,12 +13,12 @@ use std::path::Path;
 use std::thread;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_keyspaces::transactions::participant_name;
-use synod_keyspaces::{Gaps, Registry, Span};
+use synod_keyspaces::{Gaps, Registry, Span, TrialPairs};
 use synod_protocols::NodeId;
-use synod_replica::LogProtocol;
 use synod_replica::identity::Charter;
 use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::model::ModelError;
+use synod_replica::{LogProtocol, Versions};
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::parent;
@@ -82,7 +82,8 @@ pub(super) enum Scope {
     Everything,
     /// Leaves out the causal and eventual keyspaces, so no member may start from the result.
     OnLog,
-    /// Leaves out the values of etcd's keys, because any value can be restored. The caller checks the hash.
+    /// Leaves out the values of etcd's keys and [of keyspaces](TrialPairs), because any value can be
+    /// restored. The caller checks the hash.
     Trial,
 }
 
@@ -196,10 +197,14 @@ pub(super) fn build(
     }
     let mut map = store.into_map();
     let mut database = Database::open(input, bytes).map_err(|why| bad(another_version(&why)))?;
+    // The values of the first version may need a conversion.
+    let mut trial =
+        (scope == Scope::Trial && header.metadata.version != Versions::FIRST).then(TrialPairs::default);
     let mut copy = |mut parts: OwnParts<'_, _>| {
         while let Some(pairs) = parts.next_part().map_err(bad)? {
             let mut writes = WriteBatch::default();
-            pairs.into_iter().for_each(|(key, value)| writes.put(key, value));
+            let needed = pairs.into_iter().filter(|(key, _)| trial.as_mut().is_none_or(|it| it.needs(key)));
+            needed.for_each(|(key, value)| writes.put(key, value));
             map.commit(writes).map_err(|error| new.failed(error.to_string()))?;
         }
         Ok::<_, Error>(())

@@ -7,7 +7,7 @@ use synod_protocols::Wire;
 use synod_replica::model::ModelError;
 
 /// Second byte of the map keys of a [`Table`](synod_replica::model::Table)'s pairs.
-const TABLE_PAIRS: u8 = b'k';
+pub(super) const TABLE_PAIRS: u8 = b'k';
 
 /// Returns the value of a pair of the map without its credentials. Other pairs are returned unchanged.
 ///

@@ -65,7 +65,7 @@ struct Branch {
     reads: Vec<(String, bool)>,
 }
 
-fn version_key(txn: TxnId) -> Vec<u8> {
+pub(super) fn version_key(txn: TxnId) -> Vec<u8> {
     [&b"p"[..], &txn.to_bytes()].concat()
 }
 

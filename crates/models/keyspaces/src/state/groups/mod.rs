@@ -56,7 +56,7 @@ use synod_protocols::commit::{self, CoordinatorRecord, KeyOp, ParticipantRecord,
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
-const MEMBERSHIP_KEY: &[u8] = b"m";
+pub(super) const MEMBERSHIP_KEY: &[u8] = b"m";
 
 /// Key prefix of the versions of unfinished commits.
 const DECISIONS: &[u8] = b"t";
