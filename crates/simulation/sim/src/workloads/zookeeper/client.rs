@@ -131,6 +131,9 @@ impl Client {
                 requests.push(Request::Exists { path: "/".into(), watch: false });
             }
             requests.extend((0..self.rng.between(1, 6)).map(|_| requests::any(&mut self.rng)));
+            if self.rng.chance(1, 30) {
+                requests.extend(requests::repeated_deletion(&mut self.rng));
+            }
             if self.rng.chance(1, 60) {
                 connection.phase = Phase::Closing;
                 requests.push(Request::Close);

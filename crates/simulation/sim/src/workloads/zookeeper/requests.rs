@@ -37,6 +37,16 @@ pub(super) fn any(rng: &mut Rng) -> Request {
     }
 }
 
+/// Returns requests that watch a node once, and then delete it twice. Single random requests rarely do that
+/// on one connection.
+pub(super) fn repeated_deletion(rng: &mut Rng) -> [Request; 5] {
+    let path = pick(rng, &LEAVES).to_owned();
+    let create = Request::Create(Create::new(&path, Bytes::new(), Create::PERSISTENT));
+    let delete = Request::Delete { path: path.clone(), version: ANY_VERSION };
+    let watch = Request::GetChildren { path, watch: true, with_stat: true };
+    [create.clone(), watch, delete.clone(), create, delete]
+}
+
 fn write(rng: &mut Rng, path: &str) -> Request {
     // Long data is stored apart from its node.
     let data = Bytes::from(rng.next().to_le_bytes().repeat(if rng.chance(1, 30) { 70 } else { 1 }));
