@@ -29,7 +29,7 @@ VALUE = b'v' * 256
 # The functions through which each layer is entered. The engine is a part of the other two.
 LAYERS = {
     'member': re.compile(r'synod_service::member::Member>?::run$'),
-    'replica': re.compile(r'Replica<.*>::(step|flush)$'),
+    'replica': re.compile(r'^<synod_replica::replica::Replica<.*>::\w+$'),
     'engine': re.compile(r'^<synod_engine::map::FileMap\b'),
 }
 
