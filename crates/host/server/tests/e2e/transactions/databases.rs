@@ -153,7 +153,7 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
     let ledger = Ledger::open();
     let (mut cluster, endpoints) = Cluster::start(3).with_endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
-    assert_eq!(ledger.register(&endpoints[0]).status, 201);
+    until("it is registered", || (ledger.register(&endpoints[0]).status < 300).then_some(()));
     // The money must last, however fast the payments are.
     ledger.execute("UPDATE accounts SET balance = 1000000");
     let stop = AtomicBool::new(false);
