@@ -53,6 +53,9 @@ pub(super) struct Attack {
     is_ipv6: bool,
     /// True if each host has one connection. Otherwise each call has one.
     is_multiplexed: bool,
+    /// True if its gets are sent outside of batches. A probe waits for one round of the ordinary share, in
+    /// which batches would serve the whole backlog, so only such an attack can show that a probe overtakes.
+    skips_batches: bool,
     speed: Option<u64>,
     copies: usize,
     /// Number of calls that it keeps open, and that it makes in all.
@@ -114,6 +117,7 @@ impl Attack {
             hosts: hosts.min(width),
             is_ipv6: rng.chance(1, 2),
             is_multiplexed: is_grpc && rng.chance(1, 3),
+            skips_batches: kind == Kind::Get && rng.chance(1, 2),
             speed,
             copies: pick(rng, &[0, 0, 2]),
             width,
@@ -166,6 +170,7 @@ impl Attack {
                 let login = self.user.filter(|_| self.kind != Kind::Login);
                 let caller = Caller { copies: self.copies, ..self.setting.caller(connection, login) };
                 let call = self.kind.call(self.user.unwrap_or("nobody"), false);
+                let call = if self.skips_batches { call.alone() } else { call };
                 self.open.insert(call.send(cluster, self.member, caller));
             }
         }
@@ -216,7 +221,7 @@ impl Attack {
         let possible = [
             (self.user.is_some() || has_few_hosts).then_some(Overtaker::OtherClient),
             (self.user.is_some() && has_few_hosts).then_some(Overtaker::OtherHostOfUser),
-            (self.kind == Kind::Get && rng.chance(1, 2)).then_some(Overtaker::Probe),
+            self.skips_batches.then_some(Overtaker::Probe),
         ];
         let possible = Vec::from_iter(possible.into_iter().flatten());
         if possible.is_empty() || cluster.member(self.member).is_none() {
