@@ -108,6 +108,43 @@ fn a_read_without_memory_waits_until_a_frozen_connection_is_closed_while_short_o
 }
 
 #[test]
+fn waiting_lists_are_cancelled_when_their_client_disconnects() {
+    let mut cluster = Cluster::with(3, |config| config.request_timeout = 2 * TIMEOUT);
+    let endpoint = cluster.endpoint(0);
+    put_surely(&endpoint, "k00", "");
+    (1..3).for_each(|member| cluster.down(member));
+    let list = async |times: usize| {
+        let (connection, request) = (connect(&endpoint).await, all_keys());
+        join_all((0..times).map(|_| connection.call::<_, pb::RangeResponse>(RANGE, &request))).await;
+    };
+    let until_counted = async |metric: &'static str, count: u64| {
+        let endpoint = endpoint.clone();
+        let is_so = move || {
+            let (_, text) = page(&endpoint, "/metrics")?;
+            let lines = text.lines().filter(|line| line.starts_with(metric) && line.contains("\"Range\""));
+            let samples = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+            (samples.sum::<u64>() == count).then_some(())
+        };
+        tokio::task::spawn_blocking(move || until(metric, is_so)).await.expect("the count is reached");
+    };
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let leaving = async {
+            tokio::select! {
+                () = list(20) => panic!("there is no quorum"),
+                () = until_counted("grpc_server_started_total", 21) => {}
+            }
+            until_counted("grpc_server_handled_total", 20).await;
+        };
+        tokio::select! {
+            () = list(1) => panic!("there is no quorum"),
+            () = leaving => {}
+        }
+    });
+}
+
+#[test]
 fn a_stream_and_the_json_api_have_the_same_range() {
     let (_cluster, endpoint) = with_mebibytes(6);
     let request = pb::RangeRequest { limit: 5, ..all_keys() };

@@ -16,9 +16,6 @@ use synod_protocols::Time;
 use synod_service::member;
 use synod_service::member::etcd::{Batches, Outcome, Request, Response};
 
-/// The methods that begin without a task.
-const QUICK: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
-
 pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
     let grpc::Call { method: rpc, payload, responder, deadline, session, sequencer, token } = call;
     let client = &caller.connection;
@@ -57,7 +54,7 @@ fn begin_small(handle: &Handle, mut batches: Batches<Responder>) {
 
 fn begin_alone(handle: &Handle, caller: member::Caller, request: Request, responder: Responder) {
     let deadline = caller.deadline;
-    if QUICK.contains(&request.rpc.route.name) && !request.is_list() {
+    if request.is_get() || request.rpc.route.name == "/etcdserverpb.KV/Put" {
         handle.submit(caller, member::Request::Etcd(request), move |output, call| {
             match Received::from(output) {
                 Received { response, is_last: true } => respond(responder, response),

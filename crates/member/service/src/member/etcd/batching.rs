@@ -40,9 +40,9 @@ impl Request {
         self.kind().is_some()
     }
 
-    /// True if it may read several keys with one range.
-    pub fn is_list(&self) -> bool {
-        self.range().is_some_and(|range| !range.range_end.is_empty())
+    /// True if it is a valid range of one key.
+    pub fn is_get(&self) -> bool {
+        self.range().is_some()
     }
 
     fn kind(&self) -> Option<Kind> {
