@@ -64,8 +64,26 @@ fn dns_keeps_the_records_of_a_large_service_until_it_has_changed() {
     register(3, "critical");
     assert_eq!([first.ipv4.len(), resolve().ipv4.len()], [20, 19]);
 
-    // These are too many for an update.
     (0..=255).for_each(|number| register(number, "warning"));
     register(0, "critical");
     assert_eq!(resolve().ipv4.len(), 255);
+}
+
+#[test]
+fn dns_reads_a_service_again_after_a_change_that_is_too_large_for_an_update() {
+    let client = cluster(1);
+    let register = |field: &str, value: Value| {
+        call(&client, "PUT /v1/catalog/register", json!({"Node": "m", "Address": "10.0.0.1", field: value}));
+    };
+    let targets = || match client.resolve(Query::Health("web".into())) {
+        Response::Records(Ok(records)) => records.targets.len(),
+        other => panic!("{other:?}"),
+    };
+    for port in 1..=300 {
+        register("Service", json!({"Service": "web", "ID": format!("web{port}"), "Port": port}));
+    }
+    for (status, count) in [("passing", 300), ("critical", 0), ("warning", 300)] {
+        register("Check", json!({"Name": "up", "Status": status}));
+        assert_eq!(targets(), count);
+    }
 }

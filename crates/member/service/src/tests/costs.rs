@@ -129,6 +129,17 @@ fn a_hundred_times_as_much_of_anything_else_at_most_doubles_the_cost_of_a_reques
 }
 
 #[test]
+fn a_dns_query_costs_no_more_after_many_registrations() {
+    let client = on_engine(StateOptions::default());
+    let [few, many] = [0..FEW, FEW..50 * FEW].map(|nodes| {
+        nodes.for_each(|i| register(&client, &format!("m{i}"), "db"));
+        client.pass(Duration::from_secs(1));
+        allocation_counter::measure(|| drop(client.resolve(Query::Health("db".into())))).count_total
+    });
+    assert!(many <= few, "{few} allocations, then {many}");
+}
+
+#[test]
 fn no_read_makes_the_member_wait_for_the_disk() {
     for model in MODELS {
         let mut disk_reads = 0;

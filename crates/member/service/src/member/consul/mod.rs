@@ -202,6 +202,7 @@ pub struct Consul {
     blocked: BTreeMap<Holder, u64>,
     lists: lists::Lists,
     names: dns::Cache,
+    name_updater: TaskId,
     leader_lost_at: Option<Time>,
     /// The job of the member's own agent.
     agent: Option<TaskId>,
@@ -224,6 +225,7 @@ impl Consul {
             blocked: BTreeMap::new(),
             lists: lists::Lists::default(),
             names: dns::Cache::default(),
+            name_updater: tasks.spawn(dns::Updater),
             leader_lost_at: None,
             agent: agent.map(|agent| tasks.spawn(agent::OwnAgent::new(agent, &config.consul))),
             has_new_checks: false,
@@ -280,6 +282,9 @@ impl Job for Notifier {
         }
 
         consul.lists.on_changes(&changes);
+        if consul.names.on_changes(&changes) {
+            cx.tasks.defer(consul.name_updater);
+        }
         if !consul.waiters.is_empty() {
             consul.waiters.wake(&changes).into_iter().for_each(|id| cx.tasks.defer(id));
         }
