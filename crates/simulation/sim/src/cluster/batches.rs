@@ -3,7 +3,7 @@
 use super::{Cluster, situations};
 use crate::engine::queue::Due;
 use crate::script::{Delay, Script};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use synod_service::member::etcd::{Batches, Outcome, Waiting};
 use synod_service::member::sharing::Resource;
@@ -18,6 +18,8 @@ pub(super) struct Worker {
     is_collecting: bool,
     /// The batches without an output, by their calls.
     sent: BTreeMap<TaskId, Waiting<TaskId>>,
+    /// The requests of the latest batch with an output, apart from its first.
+    followers: BTreeSet<TaskId>,
 }
 
 impl Cluster<'_> {
@@ -75,6 +77,8 @@ impl Cluster<'_> {
         if outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Ended(Ok(_)))).count() > 1 {
             self.run.reach(situations::BATCH_SHARED);
         }
+        let ended = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Ended(_)));
+        self.worker(machine)?.followers = ended.skip(1).map(|(id, _)| *id).collect();
         for (id, outcome) in outcomes {
             match outcome {
                 _ if !self.calls.is_open(id) => {}
@@ -85,6 +89,11 @@ impl Cluster<'_> {
             }
         }
         None
+    }
+
+    /// True if a call that is just ending has shared the turn of an earlier one in its batch.
+    pub(crate) fn has_shared_turn(&mut self, machine: u8, call: TaskId) -> bool {
+        self.worker(machine).is_some_and(|worker| worker.followers.contains(&call))
     }
 
     fn worker(&mut self, machine: u8) -> Option<&mut Worker> {

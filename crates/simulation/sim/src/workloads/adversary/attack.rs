@@ -53,9 +53,9 @@ pub(super) struct Attack {
     is_ipv6: bool,
     /// True if each host has one connection. Otherwise each call has one.
     is_multiplexed: bool,
-    /// True if its gets are sent outside of batches. A probe waits for one round of the ordinary share, in
-    /// which batches would serve the whole backlog, so only such an attack can show that a probe overtakes.
-    skips_batches: bool,
+    /// True if a probe may try to overtake its gets. A probe waits for one round of the ordinary share, so
+    /// the backlog must need many turns although half of it is in batches. It has two gets on a connection.
+    is_probed: bool,
     speed: Option<u64>,
     copies: usize,
     /// Number of calls that it keeps open, and that it makes in all.
@@ -67,6 +67,8 @@ pub(super) struct Attack {
     open: BTreeSet<TaskId>,
     sent: u16,
     succeeded: u16,
+    /// Number of turns in which they have succeeded. A batch has one.
+    turns: u16,
     overtaker: Option<(TaskId, Overtaker)>,
 }
 
@@ -107,6 +109,8 @@ impl Attack {
         let is_grpc = !matches!(kind, Kind::Silence | Kind::ZooKeeperGets | Kind::ZooKeeperSets);
         let is_stalling = setting.is_alone && speed.is_some_and(|speed| speed < 1_000);
         let elections = if is_stalling { 30 } else { pick(rng, &[2, 4, 12]) };
+        let is_probed = kind == Kind::Get && rng.chance(1, 2);
+        let width = if is_probed { 2 * width } else { width };
 
         Attack {
             setting,
@@ -117,7 +121,7 @@ impl Attack {
             hosts: hosts.min(width),
             is_ipv6: rng.chance(1, 2),
             is_multiplexed: is_grpc && rng.chance(1, 3),
-            skips_batches: kind == Kind::Get && rng.chance(1, 2),
+            is_probed,
             speed,
             copies: pick(rng, &[0, 0, 2]),
             width,
@@ -127,6 +131,7 @@ impl Attack {
             open: BTreeSet::new(),
             sent: 0,
             succeeded: 0,
+            turns: 0,
             overtaker: None,
         }
     }
@@ -160,8 +165,13 @@ impl Attack {
         }
         let count = (self.width - self.open.len() as u16).min(self.calls_max - self.sent);
         for number in self.sent..self.sent + count {
+            let (number, is_second) =
+                if self.is_probed { (number / 2, number % 2 == 1) } else { (number, false) };
             let host = number % self.hosts;
-            let shared = self.connections.get(usize::from(host)).filter(|_| self.is_multiplexed);
+            let shared = match self.is_multiplexed {
+                true => self.connections.get(usize::from(host)),
+                false => self.connections.last().filter(|_| is_second),
+            };
             let connection = match shared.filter(|id| cluster.is_connected(self.member, **id)) {
                 Some(id) => *id,
                 None => self.connect(cluster, host, number, self.speed),
@@ -170,7 +180,6 @@ impl Attack {
                 let login = self.user.filter(|_| self.kind != Kind::Login);
                 let caller = Caller { copies: self.copies, ..self.setting.caller(connection, login) };
                 let call = self.kind.call(self.user.unwrap_or("nobody"), false);
-                let call = if self.skips_batches { call.alone() } else { call };
                 self.open.insert(call.send(cluster, self.member, caller));
             }
         }
@@ -186,6 +195,7 @@ impl Attack {
         }
         if is_success(output) {
             self.succeeded += 1;
+            self.turns += u16::from(!cluster.has_shared_turn(self.member, call));
             if self.succeeded == 1 && matches!(self.kind, Kind::Get | Kind::Delete) {
                 self.maybe_overtake(cluster, rng);
             }
@@ -221,7 +231,7 @@ impl Attack {
         let possible = [
             (self.user.is_some() || has_few_hosts).then_some(Overtaker::OtherClient),
             (self.user.is_some() && has_few_hosts).then_some(Overtaker::OtherHostOfUser),
-            self.skips_batches.then_some(Overtaker::Probe),
+            self.is_probed.then_some(Overtaker::Probe),
         ];
         let possible = Vec::from_iter(possible.into_iter().flatten());
         if possible.is_empty() || cluster.member(self.member).is_none() {
@@ -241,8 +251,12 @@ impl Attack {
     }
 
     fn check_order(&self, cluster: &mut Cluster<'_>, overtaker: Overtaker) {
-        if self.succeeded > self.width / 4 * 3 {
-            let why = format!("{overtaker:?} has waited for {} requests of {self}", self.succeeded);
+        let (waited, backlog, unit) = match overtaker {
+            Overtaker::Probe => (self.turns, self.width / 2, "turns"),
+            _ => (self.succeeded, self.width, "requests"),
+        };
+        if waited > backlog / 4 * 3 {
+            let why = format!("{overtaker:?} has waited for {waited} {unit} of {self}");
             return cluster.violation("fairness", why);
         }
         cluster.run.reach(match (overtaker, self.kind) {
