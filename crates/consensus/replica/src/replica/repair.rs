@@ -340,7 +340,6 @@ impl<S: StateMachine> Replica<S> {
     fn end_round(&mut self, now: Time, out: &mut Outbox<S>) {
         let Some(repair) = self.repairs.quarantine() else { return };
         repair.rounds = repair.rounds.saturating_add(1);
-        repair.stage = Stage::Waiting(now + self.config.timing.election);
         repair.rounds_led += u32::from(self.log_status.role == Role::Leader);
         let alarm_at = *repair.failed_at.get_or_insert(now) + self.config.timing.election * ELECTIONS_BLOCKED;
         if alarm_at <= now && !repair.is_blocked {
@@ -357,6 +356,10 @@ impl<S: StateMachine> Replica<S> {
         {
             let empty = Metadata::empty(self.state.machine.first_version());
             self.install_repaired(now, empty, RepairSource::Log, out);
+        }
+        // This comes last, because a failed installation would otherwise be repeated without a pause.
+        if let Some(repair) = self.repairs.quarantine() {
+            repair.stage = Stage::Waiting(now + self.config.timing.election);
         }
     }
 

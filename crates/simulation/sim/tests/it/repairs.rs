@@ -1,7 +1,7 @@
 //! Repairs of logs and states, with every protocol.
 
 use crate::effort::protocols;
-use synod_sim::{NoTrace, Outcome};
+use synod_sim::{Lines, NoTrace, Outcome};
 
 /// Runs three members under load, whose logs are compacted several times a second.
 fn run(protocol: &str, seed: u64, lines: &str) -> Outcome {
@@ -108,6 +108,30 @@ fn damaged_members_take_turns_to_lead_and_raise_the_alarm_if_no_log_reaches_the_
         // The first election, the crash and the first transfer of each damaged member explain only four.
         assert!(outcome.counts.elections > 4, "{protocol}: {outcome}");
     }
+}
+
+#[test]
+fn a_member_that_has_no_space_to_rebuild_its_state_tries_once_in_each_round() {
+    let script = "synod-script 1
+        nodes 3
+        for 3s
+        election 50ms
+        heartbeat 15ms
+        buffer-bytes 16384
+        clients 3 every 5ms keys 4 mix put:3,cas:1
+        expect progress within 20 elections
+        verify 200ms
+        at 1s crash all
+        at 1s disk n1 damage-state
+        at 1100ms restart n1
+        at 1110ms disk n1 full
+        at 2s recover";
+    let mut trace = Lines::default();
+    let outcome = synod_sim::run(&script.parse().expect("a script"), &mut trace).expect("it is known");
+
+    assert!(outcome.passed(), "{outcome}");
+    let attempts = trace.0.matches("a new state cannot be stored").count();
+    assert!((2..=20).contains(&attempts), "{attempts} attempts");
 }
 
 #[test]
