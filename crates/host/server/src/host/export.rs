@@ -66,11 +66,12 @@ impl<'a> Exporter<'a> {
         self.advance(BEGIN_WAIT, None).await
     }
 
-    /// Waits until the state has all decisions up to its version. The cut must precede the next `await`.
+    /// Waits until the state of an export has all decisions up to its version, even if the other groups were
+    /// removed meanwhile. The cut must precede the next `await`.
     pub(super) async fn await_fenced(&self) -> Result<(), Refusal> {
         let pause = Command::Groups { command: GroupCommand::PauseFenced };
         let since = Instant::now();
-        while self.member.state().keyspaces().has_undecided_fenced() {
+        while self.is_active() && self.member.state().keyspaces().has_undecided_fenced() {
             if since.elapsed() > self.part_wait() {
                 return Err(failed("a transaction with a sequencer is not decided"));
             }

@@ -78,7 +78,7 @@ impl Keyspaces {
     /// True if this group's coordinator may still commit at or below the current version. A copy of this
     /// state would lack that commit, but a snapshot of all groups at its version would have it.
     pub fn has_undecided_fenced(&self) -> bool {
-        self.division().is_some() && self.prepared.promises.values().any(Promise::awaits_locks)
+        self.prepared.promises.values().any(Promise::awaits_locks)
     }
 
     pub(crate) fn is_prepared_anywhere(&self, txn: TxnId) -> bool {

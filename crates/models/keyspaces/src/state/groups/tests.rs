@@ -184,6 +184,29 @@ fn a_transaction_that_a_restore_reports_as_aborted_has_no_effect() {
 }
 
 #[test]
+fn a_cut_waits_for_a_fenced_transaction_even_if_the_other_group_was_removed() {
+    let mut groups = two_groups();
+    let mut export = Export::new(7, &groups[0]).unwrap();
+    change(&mut groups, Change::Drain { group: GroupId(2) });
+    let [first, _] = &mut groups;
+    let placement = first.membership().unwrap().layout.placement;
+    first.change_layout(Change::Remove { group: GroupId(2), placement }).unwrap().unwrap();
+    assert!(first.division().is_none());
+    while let ExportStep::Change(change) = export.poll(first) {
+        first.change_layout(change).unwrap().unwrap();
+    }
+
+    let txn = TxnId { coordinator: NodeId(11), epoch: 1, number: 1 };
+    let work = vec![vec![KeyOp::Put { key: "a".into(), value: None, ttl: None }].to_bytes()];
+    let peers = vec![commit::Peer { id: crate::state::LOCKS, incarnation: 0 }];
+    let prepared = ParticipantRecord::Prepared { txn, floor: txn, addresses: Vec::new(), peers, work };
+    for (record, is_cut) in [(prepared, false), (ParticipantRecord::Aborted { txn }, true)] {
+        first.follow_promises(ProcessId::Keyspace(BANK), &[record.to_bytes()]);
+        assert_eq!(export.cut(first), is_cut);
+    }
+}
+
+#[test]
 fn a_drop_waits_until_the_first_group_has_all_receipts() {
     let mut groups = two_groups();
     move_range(&mut groups, |_| ());
