@@ -76,7 +76,9 @@ impl Cluster<'_> {
             return;
         }
         let election = self.run.script.election.0;
-        let end = self.progress.due + CATCH_UP_ELECTIONS * election;
+        // A member whose memtables the faults have filled can catch up only once its disk has stored them.
+        let waits = self.nodes.iter().map(|node| node.processor.remaining_wait(self.run.now));
+        let end = self.progress.due + CATCH_UP_ELECTIONS * election + waits.max().unwrap_or_default();
         while self.run.now < end && !self.run.is_over() && !self.has_recovered() {
             self.advance(self.run.now + election);
         }

@@ -63,6 +63,11 @@ impl Processor {
         self.charge(now, bytes * BYTE_NANOS);
     }
 
+    /// Returns the time for which its current step will still wait for the disk, in nanoseconds.
+    pub(super) fn remaining_wait(&self, now: u64) -> u64 {
+        self.busy_until.saturating_sub(self.works_until.max(now))
+    }
+
     fn charge(&mut self, now: u64, nanos: u64) {
         self.works_until = self.works_until.max(now) + nanos;
         self.busy_until = self.busy_until.max(now) + nanos;
