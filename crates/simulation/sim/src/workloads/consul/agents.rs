@@ -81,7 +81,15 @@ impl Agents {
             return;
         }
 
-        let [.., last] = &mut self.machines;
+        let [single, .., last] = &mut self.machines;
+        // Random faults would seldom let a node fail with a passing check, and return without a new result.
+        let passes = |row: &Row| {
+            row.node.name == SINGLE
+                && row.checks.iter().any(|check| check.id == SERVICE && check.status == Status::Passing)
+        };
+        if single.is_running() && rows(&self.instances).any(passes) && rng.chance(1, 16) {
+            single.hang(cluster);
+        }
         if rng.chance(1, if last.is_running() { 32 } else { 2 }) {
             self.created += 1;
             let node = if rng.chance(1, 2) { last.agent.node.clone() } else { format!("m{}", self.created) };

@@ -125,6 +125,13 @@ impl Machine {
         Some((self.agent.address.clone(), registered.port))
     }
 
+    /// Stops the agent until its node has failed. The application hangs when the agent returns.
+    pub(super) fn hang(&mut self, cluster: &mut Cluster<'_>) {
+        self.stop(cluster);
+        self.starts_at = cluster.run.now + 2 * self.agent.ttl_ms * MS;
+        self.health = None;
+    }
+
     /// Ends a partition or a downtime.
     pub(super) fn come_back(&mut self) {
         self.cut_since = None;
