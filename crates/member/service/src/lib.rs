@@ -24,5 +24,5 @@ mod registration;
 #[cfg(test)]
 mod tests;
 
-pub use machine::{ModelMachine, Snapshot, is_own};
+pub use machine::{ModelMachine, Snapshot, check_version, is_own};
 pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response, undo};

@@ -17,6 +17,7 @@ use synod_replica::map::{
 use synod_replica::model::{
     ChecksumScan, Context, DataModel, ModelError, RunningChecksum, SharedMap, chain_digests,
 };
+use synod_replica::versions::UnsupportedVersion;
 use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, Versions, WallTime};
 
 /// First byte of the map keys of the replica's metadata.
@@ -68,6 +69,14 @@ struct Staged {
     checksum: u64,
     /// Checksum that the sender has stored.
     checksum_sent: u64,
+}
+
+/// Checks that a stored state is not from a newer release, whose records would seem damaged to the models.
+///
+/// # Errors
+/// The cluster's version is too new. [`ModelMachine::open`] reports a map that cannot be read.
+pub fn check_version(map: &AnyMap) -> Result<(), UnsupportedVersion> {
+    Versions::SUPPORTED.check(&map.get(METADATA_KEY).ok().flatten().unwrap_or_default())
 }
 
 impl<M: DataModel> ModelMachine<M> {

@@ -29,7 +29,9 @@ pub(super) fn open_map(path: &Path) -> Result<AnyMap, String> {
     let map = synod_storage::state::open(path, synod_service::KEY_PREFIXES, StateOptions::default(), drop);
     let map = map.map_err(|error| error.to_string())?;
     check_intact(&map)?;
-    Ok(AnyMap::new(map))
+    let map = AnyMap::new(map);
+    synod_service::check_version(&map).map_err(|why| why.to_string())?;
+    Ok(map)
 }
 
 /// Returns the damage of a map as an error. A damaged map never persists, and no peer can repair this one.
@@ -47,7 +49,7 @@ pub(super) fn close_state(mut machine: Machine) -> Result<(), String> {
 mod tests {
     use super::*;
     use synod_replica::map::{OrderedMap, WriteBatch};
-    use synod_replica::{Salvaged, StateMachine, Stored};
+    use synod_replica::{Salvaged, StateMachine, Stored, Versions};
 
     #[test]
     fn a_large_state_is_stored_before_it_is_closed() {
@@ -59,7 +61,7 @@ mod tests {
         (0..40_u8).for_each(|i| writes.put(vec![b'x', i].into(), vec![i; 1 << 20].into()));
         map.commit(writes).expect("committed");
         let mut machine = Machine::open(map).expect("opened");
-        let stored = Stored { replicated: "metadata".into(), own: "log".into() };
+        let stored = Stored { replicated: vec![Versions::FIRST].into(), own: "log".into() };
         machine.commit(stored.clone()).expect("committed");
         machine.persist(Salvaged::TICKET).expect("begun");
         close_state(machine).expect("stored and closed");

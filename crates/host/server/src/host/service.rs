@@ -101,7 +101,10 @@ impl Service for Host {
             true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
             false => refused(error.to_string()),
         })?;
-        Machine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
+        let map = AnyMap::new(map);
+        synod_service::check_version(&map)
+            .map_err(|why| Error::Directory { path: config.data_dir.clone(), why: why.to_string() })?;
+        Machine::open(map).map_err(|error| refused(error.to_string()))
     }
 
     fn clients_at(config: &Config) -> Option<String> {

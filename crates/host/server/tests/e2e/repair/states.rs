@@ -74,6 +74,24 @@ fn members_with_damage_in_different_values_repair_each_other(protocol: &str) {
 }
 
 #[test]
+fn the_records_of_a_newer_release_are_not_reported_as_damage() {
+    let (mut cluster, _) = filled("raft", COMPACTED);
+    let mut map = alter(&cluster.configs[0].data_dir, b'?');
+    // The replica's metadata, and the etcd store's numbers.
+    let mut writes = WriteBatch::default();
+    for key in ["#r", "m"] {
+        assert!(map.get(key.as_bytes()).expect("readable").is_some());
+        writes.put(key.into(), vec![u8::MAX].into());
+    }
+    map.commit(writes).expect("written");
+    map.store_all().expect("stored");
+    drop(map);
+
+    let why = cluster.try_up(0).expect_err("the version is too new").to_string();
+    assert!(why.ends_with("use a newer release of Synod"), "{why}");
+}
+
+#[test]
 fn members_without_an_intact_copy_keep_their_files_and_say_what_to_do() {
     let (mut cluster, session) = filled("raft", COMPACTED);
     let state = cluster.configs[0].data_dir.join("state");
